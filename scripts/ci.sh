@@ -112,8 +112,8 @@ contention() { scripts/find-flaky-tests; }
 
 planted_bugs() {
     prepare
-    cargo test --locked "${ALL_FEATURES[@]}" -p chaos-tests -p sequencer -p ledger -p state -p client --features client/planted,chaos-tests/planted,sequencer/planted,ledger/planted,state/planted \
-        --lib --test suite --no-fail-fast -- --nocapture flaws:: planted_bugs_are_found_here
+    cargo test --locked "${ALL_FEATURES[@]}" -p chaos-tests -p sequencer -p ledger -p state -p client --features client/injected-bugs,chaos-tests/injected-bugs,sequencer/injected-bugs,ledger/injected-bugs,state/injected-bugs \
+        --lib --test suite --no-fail-fast -- --nocapture injected_bugs:: injected_bugs_are_detected
 }
 
 # Rolling upgrades from real builds of releases 0.3.0 and 0.4.0. OLD_SERIATIM names one old binary to use instead.

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! histories ──────────────────┐
-//! order (one node's copy) ────┼─► order: replay by a naive model, places and real time, reads ─► verdicts
-//! the other nodes' copies ────┘   registers: search for any order that explains the answers ────►
+//! log (one node's copy) ──────┼─► order: replay by a naive model, positions and real time, reads ─► verdicts
+//! the other nodes' copies ────┘   registers: search for any order that explains the results ────►
 //! ```
 //! All checks except the linearizability search run in linear time. Invariants are numbered as in ARCHITECTURE.md. A
 //! check that cannot reach a verdict reports that it is undecided, which counts as a failure.

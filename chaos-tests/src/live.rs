@@ -4,7 +4,7 @@
 //! clients (SDK) ─► proxies (every link: cut, one way, slow, lossy, reset) ─► nodes and validators (processes)
 //!      │                 ▲                                                        │ each node's disk: a file system
 //!      ▼                 │ nemesis: signals, links, disks, members, clocks        ▼ of its own, where that is allowed
-//!   journal ───────────► check ◄──────────────────────── order read back from every node
+//!   journal ───────────► check ◄──────────────────────── log read back from every node
 //! ```
 //! The runner puts a proxy in front of each process, and the proxy identifies the source of every connection. Each link
 //! therefore has its own state in each direction. A cut link delivers no data but keeps connections open, as if every

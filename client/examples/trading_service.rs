@@ -1,7 +1,7 @@
 //! A service that owns both sides of its trades and settles every trade exactly once, even if it is killed at any time.
 //!
 //! ```text
-//! cargo run --release -p client --example trading_service -- FOLDER TRADES 127.0.0.1:7401 127.0.0.1:7402
+//! cargo run --release -p client --example trading_service -- DIRECTORY TRADES 127.0.0.1:7401 127.0.0.1:7402
 //! ```
 //!
 //! Each trade's number is the nonce of its terms, so the trade's id on the ledger is deterministic. After a restart,

@@ -236,10 +236,10 @@ async fn browser_middleware(State(desk): State<Arc<Desk>>, mut request: Request,
 
 async fn static_file(PathParameter(name): PathParameter) -> Result<Response, HttpFailure> {
     let (media, content) = match name.as_str() {
-        "page.css" => ("text/css", include_str!("../page/page.css")),
-        "page.js" => ("text/javascript", include_str!("../page/page.js")),
-        "keys.js" => ("text/javascript", include_str!("../page/keys.js")),
-        "icon.svg" => ("image/svg+xml", include_str!("../page/icon.svg")),
+        "page.css" => ("text/css", include_str!("../web_ui/page.css")),
+        "page.js" => ("text/javascript", include_str!("../web_ui/page.js")),
+        "keys.js" => ("text/javascript", include_str!("../web_ui/keys.js")),
+        "icon.svg" => ("image/svg+xml", include_str!("../web_ui/icon.svg")),
         _ => return Err(Problem::not_found("file", name).into()),
     };
     Ok(([(header::CONTENT_TYPE, format!("{media}; charset=utf-8"))], content).into_response())

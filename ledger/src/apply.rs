@@ -18,7 +18,7 @@ mod resolve;
 use std::borrow::Cow;
 use std::ops::Range;
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 
 use crate::bundle::{self, BundleFault, BundleLayout};
 use crate::certificate::{Certificate, CertificateFault, ValidatorSet, VerdictBitmap};
@@ -283,7 +283,7 @@ pub fn apply_with_policies(
     );
     let resolved = parallel_resolve(view, threads, context, &members, &sequenced, components)?;
     let mut effects = assemble_effects(threads, context, &members, sequenced, resolved);
-    if is_injected(Flaw::OutcomesByChance) && flaws::toss() {
+    if is_injected(InjectedBug::NondeterministicOutcomes) && injected_bugs::random_bool() {
         effects.leaves.reverse();
     }
     Ok((effects, policies.effects))

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io::{self, Read};
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 
 use crate::identifier::{BundleDigest, Party, canonical_bytes, tagged_hash};
 use crate::signature::{Signature, SignatureClaim, SigningKey, message};
@@ -119,7 +119,7 @@ impl Certificate {
     }
 
     fn verify(&self) -> Result<(), CertificateFault> {
-        if self.claim().holds() || is_injected(Flaw::CertificateUnchecked) {
+        if self.claim().holds() || is_injected(InjectedBug::CertificateUnchecked) {
             Ok(())
         } else {
             Err(CertificateFault::FalseSignature(self.validator))
@@ -221,7 +221,7 @@ impl ValidatorSet {
         if attested.bundle != *bundle || attested.verdicts.len() != transactions {
             return Err(CertificateFault::OtherBundle);
         }
-        if attested.epoch != self.epoch && !is_injected(Flaw::OldEpochAccepted) {
+        if attested.epoch != self.epoch && !is_injected(InjectedBug::OldEpochAccepted) {
             return Err(CertificateFault::OtherEpoch { found: attested.epoch, current: self.epoch });
         }
         if !self.keys.contains(&certificate.validator) {

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 pub(crate) use command::{amounts_owed, command_legs};
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 
 use crate::identifier::{AtomicGroupId, ClusterId, TransactionId};
 use crate::limits::Limits;
@@ -174,7 +174,7 @@ fn reject_invalid_signatures(submissions: &[&[ReceivedTransaction]], verdicts: &
             members.iter().zip(verdicts).filter(|(_, verdict)| verdict.is_ok()).map(|(member, _)| member)
         })
     };
-    if is_injected(Flaw::SignatureUnchecked) || KeyClaim::all_valid(passed().flat_map(signature_claims)) {
+    if is_injected(InjectedBug::SignatureUnchecked) || KeyClaim::all_valid(passed().flat_map(signature_claims)) {
         return;
     }
     for (members, verdicts) in submissions.iter().zip(verdicts.iter_mut()) {
@@ -196,7 +196,7 @@ fn check_signatures(received: &ReceivedTransaction) -> Result<(), Rejection> {
 }
 
 fn signature_claims(received: &ReceivedTransaction) -> impl Iterator<Item = KeyClaim> {
-    let is_skipped = is_injected(Flaw::PolicySignatureUnchecked) && received.uses_policies();
+    let is_skipped = is_injected(InjectedBug::PolicySignatureUnchecked) && received.uses_policies();
     received.claims().map(|(_, claim)| claim).filter(move |_| !is_skipped)
 }
 

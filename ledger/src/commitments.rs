@@ -2,7 +2,7 @@
 //! log.
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 
 use crate::apply::BatchEffects;
 use crate::digest::UnspentDigest;
@@ -62,7 +62,7 @@ impl Commitments {
             self.head.unspent.insert(&created.id);
         }
         assert!(
-            log_time >= self.head.log_time || is_injected(Flaw::LogTimeRunsBack),
+            log_time >= self.head.log_time || is_injected(InjectedBug::LogTimeRunsBack),
             "log time never runs backwards"
         );
         self.head = Head {

@@ -17,8 +17,8 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
-use flaws::{Flaw, is_injected};
 use futures::FutureExt;
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::{Head, LogTime};
 use seams::{Address, BoxFuture, CallError, Clock, Duplex, Method, Transport};
 use sequencer::{NodeId, Status};
@@ -193,7 +193,7 @@ impl Clocks {
 /// Log time: this node's clock, limited to [`DEVIATION_MAX_MS`] around the median.
 impl Clock for Clocks {
     fn unix_millis(&self) -> u64 {
-        let ahead = if is_injected(Flaw::OneClockBelieved) { 0 } else { self.ahead_ms() };
+        let ahead = if is_injected(InjectedBug::SingleClockTrusted) { 0 } else { self.ahead_ms() };
         let excess = ahead.saturating_sub(ahead.clamp(-DEVIATION_MAX_MS, DEVIATION_MAX_MS));
         let is_wrong = excess != 0;
         if is_wrong && !self.has_warned.swap(is_wrong, Ordering::Relaxed) {

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::Party;
 use seams::{Address, Method, Transport};
 use sequencer::{Members, NodeId};
@@ -192,7 +192,7 @@ fn sample(replica: &Replica) -> Option<ConnectivitySample> {
 
 /// The keys and addresses of the other members, except those that do not respond.
 fn standby_validators(replica: &Replica, keys: impl IntoIterator<Item = (NodeId, Party)>) -> Vec<(Party, Address)> {
-    if is_injected(Flaw::NoPeerCertificates) {
+    if is_injected(InjectedBug::NoPeerCertificates) {
         return Vec::new();
     }
     let is_usable = |node: NodeId| node != replica.id() && !replica.connectivity().0.links.borrow().is_down(node);

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! submit ─► lane (bounded) ─► bundle (no waiting when idle, larger under load) ─► certify (validators)
-//!        ─► forward (to each leader until one commits it) ─► answer (from this replica's own apply)
+//!        ─► forward (to each leader until one commits it) ─► response (from this replica's own apply)
 //! ```
 //! Sequencing a bundle twice is harmless, because each transaction id has one outcome. An attempt that gets no response
 //! is therefore retried. A bundle that the leader has accepted is not resent, because duplicates would slow the leader

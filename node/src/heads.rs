@@ -18,9 +18,9 @@ use std::time::Duration;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flaws::{Flaw, is_injected};
 use futures::StreamExt;
 use futures::stream::FuturesOrdered;
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::description::FirstDescription;
 use ledger::head::HeadSignature;
 use ledger::identifier::canonical_bytes;
@@ -269,7 +269,7 @@ impl HeadExchange {
     /// Whether a periodic round is useful, given the batch and the start of the last round.
     fn needs_round(&self, last: Option<u64>, began: Instant) -> bool {
         let head = *self.newest_head.borrow();
-        let is_due = began.elapsed() >= IDLE_INTERVAL && !is_injected(Flaw::HeadsComparedAtOneBatch);
+        let is_due = began.elapsed() >= IDLE_INTERVAL && !is_injected(InjectedBug::HeadsComparedAtOneBatch);
         head.batch > 0
             && (last != Some(head.batch) || self.is_missing_signatures(&head) || is_due || self.difference().is_some())
     }
@@ -390,7 +390,7 @@ impl HeadExchange {
         // A replica that does not reach the batch in time responds with its newest head.
         drop(timeout(CATCH_UP_TIMEOUT, newest.wait_for(|head| head.batch >= batch)).await);
         let (newest, progress) = self.local_progress();
-        let progress = peer_progress.map(|_| progress).filter(|_| !is_injected(Flaw::HeadsComparedAtOneBatch));
+        let progress = peer_progress.map(|_| progress).filter(|_| !is_injected(InjectedBug::HeadsComparedAtOneBatch));
         let same_batch = self.state.batch(batch).ok().flatten().map(|record| record.head);
         let head =
             same_batch.or(progress.map(|_| newest)).ok_or_else(|| refused("this node does not have that batch"))?;

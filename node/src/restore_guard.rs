@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flaws::{Flaw, is_injected};
 use futures::future::join_all;
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::Party;
 use seams::{Address, Method, Transport};
 use sequencer::NodeId;
@@ -120,7 +120,7 @@ impl RestoreGuard {
             configured_members.iter().filter(|(node, _)| **node != peers.id()).map(|(_, at)| at.clone()).collect();
         if Lineage::from_peers(peers).is_sole_restored_voter()
             && !others.is_empty()
-            && !is_injected(Flaw::ParallelRestoreUnchecked)
+            && !is_injected(InjectedBug::ParallelRestoreUnchecked)
         {
             guard.set(Some(RestoreObstacle::Checking));
             drop(seams::tasks::spawn(guard.clone().check(peers.clone(), others, transport)));

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::parallel::{Parallel, Serial};
 use ledger::{Head, Party};
 use seams::priority::Priority;
@@ -185,7 +185,8 @@ impl LedgerMachine {
     /// Checks that a membership change on a governed ledger only moves towards the voters that the governors signed.
     /// Raft has used the entry since it was appended, so a replica cannot skip an invalid change and stops instead.
     fn check_members(&self, next: Applied) -> Result<(), MachineFault> {
-        let Some(settings) = self.state.governed_settings().filter(|_| !is_injected(Flaw::VotersUnchecked)) else {
+        let Some(settings) = self.state.governed_settings().filter(|_| !is_injected(InjectedBug::VotersUnchecked))
+        else {
             return Ok(());
         };
         let after = next.members().ok_or_else(|| MachineFault::new("the membership in a log entry cannot be read"))?;

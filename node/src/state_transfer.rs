@@ -1,5 +1,5 @@
 //! Transfers ledger state between nodes. On a governed ledger, a node does not trust a state that only one member has
-//! signed (docs/decisions/0015-two-members-vouch-for-a-state.md).
+//! signed (docs/decisions/0015-co-signed-state-transfer.md).
 //!
 //! The [`gate`] defers the leader's snapshot, and also its log entries if this node is empty. The node then finds the
 //! members that it trusts ([`cosigners`]), and asks the leader to have all members export their state. Each member

@@ -3,7 +3,7 @@
 //! At startup, openraft assumes that the log agrees with the state machine. A state from another replica can be ahead of this log, or
 //! contradict its uncommitted tail. [`align_log`] then does what Raft does when it installs a snapshot.
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use storage::{LogBatch, LogEngine, MetaKey};
 
 use crate::config::{LogId, Vote};
@@ -21,11 +21,12 @@ pub async fn align_log(log: &dyn LogEngine, last: EntryId) -> Result<(), StartFa
     let (extent, id) = (LogExtent::read(log)?, LogId::from(last));
     let agrees = last.index < extent.begin
         || (last.index < extent.end && log_store::read_record(log, last.index)?.0.entry.log_id == id);
-    if (agrees && !is_injected(Flaw::RepairDropsLogTail)) || is_injected(Flaw::RepairKeepsConflictingLog) {
+    if (agrees && !is_injected(InjectedBug::RepairDropsLogTail)) || is_injected(InjectedBug::RepairKeepsConflictingLog)
+    {
         return Ok(());
     }
     assert!(
-        extent.committed_end <= last.index || is_injected(Flaw::RepairDropsLogTail),
+        extent.committed_end <= last.index || is_injected(InjectedBug::RepairDropsLogTail),
         "a repair never drops a committed log entry"
     );
     let mut batch = LogBatch::new()
@@ -33,12 +34,15 @@ pub async fn align_log(log: &dyn LogEngine, last: EntryId) -> Result<(), StartFa
         .purge_through(last.index)
         .put_meta(MetaKey::Purged, encoding::encode(&id))
         .put_meta(MetaKey::Committed, encoding::encode(&id));
-    if extent.vote < (last.term, last.node) || is_injected(Flaw::RepairLowersVote) {
+    if extent.vote < (last.term, last.node) || is_injected(InjectedBug::RepairLowersVote) {
         batch = batch.put_meta(MetaKey::Vote, encoding::encode(&Vote { leader_id: id.leader_id, committed: true }));
     }
     log.append(batch).await?;
     let aligned = LogExtent::read(log)?;
-    assert!(aligned.vote >= extent.vote || is_injected(Flaw::RepairLowersVote), "a repair never lowers the vote");
+    assert!(
+        aligned.vote >= extent.vote || is_injected(InjectedBug::RepairLowersVote),
+        "a repair never lowers the vote"
+    );
     assert_eq!([aligned.begin, aligned.end], [last.index.saturating_add(1); 2], "the log continues the new state");
     Ok(())
 }

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use seams::Compute;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -67,7 +67,8 @@ impl Compaction {
             }
             purge_limit
         };
-        let durable = || self.machine.durable_index().max(is_injected(Flaw::PurgeBeforeFlush).then_some(position));
+        let durable =
+            || self.machine.durable_index().max(is_injected(InjectedBug::PurgeBeforeFlush).then_some(position));
         if self.status.borrow().snapshot < Some(position) || durable() < Some(position) {
             self.snapshot_through(position).await?;
         }

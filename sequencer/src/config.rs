@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use openraft::{OptionalSend, SnapshotPolicy, type_config::alias};
 use openraft_rt::AsyncRuntime;
 use openraft_rt::deterministic_rng::DeterministicRng;
@@ -136,7 +136,7 @@ pub(crate) fn raft_config(options: &SequencerOptions) -> Result<Arc<openraft::Co
     let config = openraft::Config {
         cluster_name: "seriatim".to_owned(),
         // openraft also uses this as the timeout of a heartbeat, so `send_heartbeats` keeps the shorter interval
-        heartbeat_interval: millis(if is_injected(Flaw::HeartbeatTimeoutIsInterval) {
+        heartbeat_interval: millis(if is_injected(InjectedBug::HeartbeatTimeoutIsInterval) {
             options.heartbeat
         } else {
             options.heartbeat_timeout()
@@ -144,7 +144,8 @@ pub(crate) fn raft_config(options: &SequencerOptions) -> Result<Arc<openraft::Co
         election_timeout_min: millis(options.election_timeout_min.saturating_sub(lease)),
         election_timeout_max: millis(lease),
         // openraft would silence a leader after any pause that outlasts the lease, so `contact` does this instead
-        quorum_loss_probe_interval: is_injected(Flaw::PauseSilencesLeader).then(|| millis(options.quiet_period())),
+        quorum_loss_probe_interval: is_injected(InjectedBug::PauseSilencesLeader)
+            .then(|| millis(options.quiet_period())),
         enable_pre_vote: Some(options.pre_vote),
         // a restarted leader would campaign without a pre-vote, and could depose its successor
         enable_leader_restore: Some(false),

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use seams::CallError;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -95,7 +95,8 @@ impl Heartbeats {
             let is_quiet = without_majority
                 .checked_sub(silence_max)
                 .is_some_and(|over| (over.as_millis() / period).is_multiple_of(2));
-            self.contact.state().quiet_term = (is_quiet && !is_injected(Flaw::DeafLeaderKeepsLeading)).then_some(term);
+            self.contact.state().quiet_term =
+                (is_quiet && !is_injected(InjectedBug::DeafLeaderKeepsLeading)).then_some(term);
             if self.raft.trigger().heartbeat().await.is_err() {
                 return;
             }

@@ -272,22 +272,22 @@ async fn a_log_with_missing_committed_entries_is_refused() {
 }
 
 /// Checks that the durability tests detect the injected bugs.
-#[cfg(feature = "planted")]
+#[cfg(feature = "injected-bugs")]
 #[tokio::test(start_paused = true)]
 async fn injected_bugs_are_detected() {
-    let report_detection = |bug: flaws::Flaw, invariant| {
+    let report_detection = |bug: injected_bugs::InjectedBug, invariant| {
         println!("| `{bug}` | {} | `sequencer/src/durability.rs` | {invariant} | case 1 |", bug.sentence());
     };
-    flaws::plant(Some(flaws::Flaw::VoteBeforeSync));
+    injected_bugs::inject(Some(injected_bugs::InjectedBug::VoteBeforeSync));
     assert!(!vote_waits_for_sync().await);
-    report_detection(flaws::Flaw::VoteBeforeSync, "a vote is durable before it is given");
-    flaws::plant(Some(flaws::Flaw::TruncationBeforeSync));
+    report_detection(injected_bugs::InjectedBug::VoteBeforeSync, "a vote is durable before it is given");
+    injected_bugs::inject(Some(injected_bugs::InjectedBug::TruncationBeforeSync));
     assert!(!truncation_waits_for_sync().await);
-    report_detection(flaws::Flaw::TruncationBeforeSync, "what is contradicted is durably gone first");
-    flaws::plant(Some(flaws::Flaw::OldSnapshotInstalled));
+    report_detection(injected_bugs::InjectedBug::TruncationBeforeSync, "what is contradicted is durably gone first");
+    injected_bugs::inject(Some(injected_bugs::InjectedBug::OldSnapshotInstalled));
     assert!(snapshot_replaces_state(5).await);
-    report_detection(flaws::Flaw::OldSnapshotInstalled, "invariant 6");
-    flaws::plant(None);
+    report_detection(injected_bugs::InjectedBug::OldSnapshotInstalled, "invariant 6");
+    injected_bugs::inject(None);
     assert!(vote_waits_for_sync().await && truncation_waits_for_sync().await && !snapshot_replaces_state(5).await);
 }
 

@@ -10,7 +10,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use tokio::time::Instant;
 
 use crate::SequencerOptions;
@@ -63,7 +63,7 @@ impl ElectionBackoff {
         let doubled = self.vote_time * (1 << BACKOFF_DOUBLINGS_MAX.min(state.attempts.saturating_sub(1)));
         // The other disks are probably as slow as this one. The upper limit discounts a single long stall.
         let wait = (sync * 3).clamp(doubled.saturating_sub(self.vote_time), doubled * 8);
-        state.backoff = (!is_injected(Flaw::ElectionsWithoutBackoff)).then(|| (Instant::now(), wait));
+        state.backoff = (!is_injected(InjectedBug::ElectionsWithoutBackoff)).then(|| (Instant::now(), wait));
         state.pre_vote_grants = None;
     }
 

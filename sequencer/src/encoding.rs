@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use openraft::EntryPayload;
 use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
@@ -133,7 +133,7 @@ impl From<&Membership> for MembershipForm {
     fn from(membership: &Membership) -> Self {
         let nodes = membership.nodes().map(|(id, member)| (*id, member.address.as_str().to_owned()));
         let mut configs = membership.get_joint_config().clone();
-        if is_injected(Flaw::MembersInOneStep) {
+        if is_injected(InjectedBug::MembersInOneStep) {
             configs.drain(..configs.len().saturating_sub(1));
         }
         MembershipForm { configs, nodes: nodes.collect() }

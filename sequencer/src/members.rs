@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, PreconditionFailed, RaftError};
 use openraft::vote::RaftLeaderId as _;
@@ -80,7 +80,7 @@ impl Sequencer {
             return Err(MemberFault::Refused(format!("node {id} is not a member: add it as a learner first")));
         }
         self.require_caught_up(&status, id)?;
-        if is_injected(Flaw::MembersInOneStep) && !status.members.voters.contains_key(&id) {
+        if is_injected(InjectedBug::MembersInOneStep) && !status.members.voters.contains_key(&id) {
             let replaced = status.members.voters.keys().find(|voter| **voter != self.id());
             let remaining = status.members.voters.keys().filter(|voter| Some(*voter) != replaced);
             return self

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use openraft::LinearizerOption;
 use openraft::ReadPolicy;
 use openraft::errors::{LinearizableReadError, RaftError};
@@ -22,7 +22,7 @@ impl Sequencer {
     /// [`ReadFault`]. A retry is safe.
     #[compiled_once]
     pub async fn read_index(&self, timeout: Duration) -> Result<u64, ReadFault> {
-        if is_injected(Flaw::ReadWithoutMajority) {
+        if is_injected(InjectedBug::ReadWithoutMajority) {
             return Ok(self.status().applied.map_or(0, |applied| applied.index));
         }
         let deadline = Instant::now() + timeout;

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flaws::{Flaw, is_injected};
 use futures::StreamExt;
 use futures::stream::FuturesOrdered;
+use injected_bugs::{InjectedBug, is_injected};
 use openraft::errors::{NetworkError, StreamingError, Unreachable};
 use openraft::raft::SnapshotResponse;
 use seams::priority::Priority;
@@ -335,7 +335,7 @@ impl SnapshotReceiver {
         let meta =
             state_machine::snapshot_meta(&incoming.applied).ok_or_else(|| refused(UNREADABLE, "the membership"))?;
         let mut sink = incoming.sink;
-        if !is_injected(Flaw::SnapshotReceivedUnverified) {
+        if !is_injected(InjectedBug::SnapshotReceivedUnverified) {
             let verify = move || Priority::Background.run(|| sink.prepare()).map(|()| sink);
             let verified = seams::offload(self.state_machine.compute(), verify).await;
             sink = verified.map_err(|fault| self.handle_storage_fault(&fault))?;

@@ -8,8 +8,8 @@
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use flaws::{Flaw, is_injected};
 use futures::{Stream, StreamExt};
+use injected_bugs::{InjectedBug, is_injected};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, type_config::alias};
 use seams::Compute;
@@ -334,7 +334,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
         let _snapshot_guard = self.0.snapshot_lock.lock().await;
         let applied_index = self.call_or_stop(|machine| machine.applied()).await?.map(|applied| applied.last.index);
-        if applied_index >= meta.last_log_id.map(|id| id.index) && !is_injected(Flaw::OldSnapshotInstalled) {
+        if applied_index >= meta.last_log_id.map(|id| id.index) && !is_injected(InjectedBug::OldSnapshotInstalled) {
             tracing::info!(present = ?applied_index, %meta, "snapshot skipped: this node's state is at least as new");
             return Ok(());
         }
@@ -349,7 +349,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             );
         }
         assert!(
-            applied_index < Some(restored.last.index) || is_injected(Flaw::OldSnapshotInstalled),
+            applied_index < Some(restored.last.index) || is_injected(InjectedBug::OldSnapshotInstalled),
             "a snapshot never takes the state backwards"
         );
         *self.0.installed_index.lock().unwrap_or_else(PoisonError::into_inner) = Some(restored.last.index);
@@ -366,7 +366,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> io::Result<RaftSnapshot> {
-        if is_injected(Flaw::PurgeBeforeFlush)
+        if is_injected(InjectedBug::PurgeBeforeFlush)
             && let Some(older) = self.newest_snapshot()
             && let Some(applied) = self.call_or_stop(|machine| machine.applied()).await?
             && let Some(meta) = snapshot_meta(&applied)

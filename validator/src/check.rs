@@ -5,7 +5,7 @@
 
 use std::sync::OnceLock;
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::bundle::{BundleLayout, Submission};
 use ledger::certificate::{Attested, Certificate, VerdictBitmap};
 use ledger::check::{LedgerIdentity, check_submissions};
@@ -109,7 +109,7 @@ pub fn validate_in_slices(
     });
     let mut verdicts: Vec<_> =
         slice_verdicts.into_iter().flat_map(|slice| slice.into_inner().expect("for_each runs every job")).collect();
-    if is_injected(Flaw::VerdictsShifted) {
+    if is_injected(InjectedBug::VerdictsShifted) {
         verdicts.insert(0, Ok(()));
         verdicts.pop();
     }

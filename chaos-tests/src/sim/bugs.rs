@@ -17,11 +17,11 @@ macro_rules! define_bugs {
     ($($(#[doc = $doc:literal])+ $name:ident, affects $strikes:expr, found by $($property:ident)|+ $(or stopped by $words:literal)? $(under $kind:ident)?, within $seeds:literal;)+) => {
         /// A bug that can be injected into the simulated environment.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        pub enum PlantedBug {
+        pub enum EnvironmentBug {
             $($(#[doc = $doc])+ $name,)+
         }
 
-        impl PlantedBug {
+        impl EnvironmentBug {
             /// Every bug that can be injected.
             pub const ALL: &[Self] = &[$(Self::$name,)+];
 
@@ -87,9 +87,9 @@ define_bugs! {
     /// The log of node 1 returns entries with a corrupt byte that no checksum detects.
     LogRot, affects AffectedNodes::Node(1), found by EqualReplicas, within 20;
     /// The disk of node 1 silently loses an unspent output at each flush.
-    LoseLiveOutput, affects AffectedNodes::Node(1), found by EqualReplicas | Acknowledgements, within 40;
+    LoseUnspentOutput, affects AffectedNodes::Node(1), found by EqualReplicas | Acknowledgements, within 40;
     /// Ledger snapshots omit the table of sequenced transactions.
-    SnapshotForgetsTransactions, affects AffectedNodes::AllNodes, found by EqualReplicas | OneOutcome, within 60;
+    SnapshotOmitsTransactions, affects AffectedNodes::AllNodes, found by EqualReplicas | OneOutcome, within 60;
     /// A snapshot claims to be newer than its content.
     SnapshotAheadOfContent, affects AffectedNodes::AllNodes, found by EqualReplicas or stopped by "but was promised", within 60;
     /// A snapshot hashes files without verifying them, so its manifest matches their corruption.
@@ -113,12 +113,12 @@ define_bugs! {
     /// Reads occasionally omit an output.
     ReadMissesOutput, affects AffectedNodes::NoNodes, found by Reads, within 10;
     /// An acknowledged outcome is occasionally altered on its way to the client.
-    GarbleAnswer, affects AffectedNodes::NoNodes, found by Acknowledgements, within 10;
+    GarbleResponse, affects AffectedNodes::NoNodes, found by Acknowledgements, within 10;
     /// A client occasionally receives a refusal for a transaction that took effect.
-    RefuseWhatHappened, affects AffectedNodes::NoNodes, found by Authority | Acknowledgements, within 10;
+    RefuseCommitted, affects AffectedNodes::NoNodes, found by Authority | Acknowledgements, within 10;
 }
 
-impl PlantedBug {
+impl EnvironmentBug {
     /// Whether the disk of this node has the bug.
     #[must_use]
     pub fn affects(self, node: NodeId) -> bool {

@@ -13,7 +13,7 @@ use validator::ValidatorService;
 use validator::message::ValidateReply;
 
 use crate::rng::SeededRng;
-use crate::sim::bugs::PlantedBug;
+use crate::sim::bugs::EnvironmentBug;
 
 /// The way in which a Byzantine validator falsifies its verdicts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,9 +25,11 @@ pub enum ByzantineValidator {
 }
 
 impl ByzantineValidator {
-    pub(super) fn from_bug(bug: PlantedBug) -> Option<Self> {
-        let behaviours =
-            [(PlantedBug::ValidatorApprovesAll, Self::ApproveAll), (PlantedBug::ShiftedVerdicts, Self::ShiftVerdicts)];
+    pub(super) fn from_bug(bug: EnvironmentBug) -> Option<Self> {
+        let behaviours = [
+            (EnvironmentBug::ValidatorApprovesAll, Self::ApproveAll),
+            (EnvironmentBug::ShiftedVerdicts, Self::ShiftVerdicts),
+        ];
         behaviours.into_iter().find(|(candidate, _)| *candidate == bug).map(|(_, behaviour)| behaviour)
     }
 

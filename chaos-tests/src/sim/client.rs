@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::check::Property;
 use crate::history::{ClientCall, ConsistencyLevel, OperationId, ReadResult, ReportedOutcome};
 use crate::sim::access::SimNodeApi;
-use crate::sim::bugs::PlantedBug;
+use crate::sim::bugs::EnvironmentBug;
 use crate::sim::clock::NodeClock;
 use crate::sim::cluster::SimCluster;
 use crate::sim::network::SimNetwork;
@@ -63,7 +63,7 @@ pub struct SimClient {
     market: WorkloadMarket,
     /// `None` if the client calls the nodes directly.
     library: Option<Library>,
-    bug: Option<PlantedBug>,
+    bug: Option<EnvironmentBug>,
 }
 
 impl SimClient {
@@ -76,7 +76,7 @@ impl SimClient {
         cluster: &SimCluster,
         history: &Recorder,
         market: &WorkloadMarket,
-        bug: Option<PlantedBug>,
+        bug: Option<EnvironmentBug>,
     ) -> Self {
         let address = Address::new(format!("client-{client_id}:1"));
         let library = world.chance(LIBRARY_PER_MILLE).then(|| connect_library(world, network, cluster, &address));
@@ -185,10 +185,10 @@ impl SimClient {
         };
         let decisions: Option<Option<Vec<Decision>>> = self.call_node(node, members, time_limit, submission).await;
         let Some(mut decisions) = decisions.flatten() else { return false };
-        if self.bug == Some(PlantedBug::GarbleAnswer) && self.world.chance(5) {
+        if self.bug == Some(EnvironmentBug::GarbleResponse) && self.world.chance(5) {
             decisions.iter_mut().for_each(invert_outcome);
         }
-        if self.bug == Some(PlantedBug::RefuseWhatHappened) && self.world.chance(5) {
+        if self.bug == Some(EnvironmentBug::RefuseCommitted) && self.world.chance(5) {
             decisions.fill(Decision::Rejected(Rejection::Malformed {}));
         }
         self.history.record_outcomes(
@@ -234,15 +234,15 @@ impl SimClient {
         let ticket = self.history.invoke(self.client_id, ClientCall::Read { party, level, result: None });
         let consistency = match level {
             ConsistencyLevel::Local => Freshness::Local,
-            ConsistencyLevel::AtLeast(_) if self.bug == Some(PlantedBug::ReadTooEarly) => Freshness::Local,
+            ConsistencyLevel::AtLeast(_) if self.bug == Some(EnvironmentBug::ReadTooEarly) => Freshness::Local,
             ConsistencyLevel::AtLeast(size) => Freshness::AtLeast(size),
-            ConsistencyLevel::Linearizable if self.bug == Some(PlantedBug::ReadLocally) => Freshness::Local,
+            ConsistencyLevel::Linearizable if self.bug == Some(EnvironmentBug::ReadLocally) => Freshness::Local,
             ConsistencyLevel::Linearizable => Freshness::Linearizable,
         };
         let read = move |replica| read_holdings(replica, party, consistency);
         let response = self.call_node(self.random_node(), &[], ATTEMPT_TIMEOUT, read).await;
         if let Some((head, mut outputs)) = response.flatten() {
-            if self.bug == Some(PlantedBug::ReadMissesOutput) && self.world.chance(100) {
+            if self.bug == Some(EnvironmentBug::ReadMissesOutput) && self.world.chance(100) {
                 outputs.pop_first();
             }
             self.market.observe_head(&head);

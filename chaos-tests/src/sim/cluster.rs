@@ -26,7 +26,7 @@ use state::FlushSize;
 
 use crate::history::OperationId;
 use crate::rng::lock;
-use crate::sim::bugs::PlantedBug;
+use crate::sim::bugs::EnvironmentBug;
 use crate::sim::byzantine::ByzantineValidator;
 use crate::sim::clock::NodeClock;
 use crate::sim::delay::ResponseDelay;
@@ -105,7 +105,7 @@ pub struct ClusterOptions {
     /// The keys that an attacker has stolen.
     pub stolen_keys: Vec<StolenKey>,
     /// A bug injected into the simulated environment, to test that the checks detect it.
-    pub bug: Option<PlantedBug>,
+    pub bug: Option<EnvironmentBug>,
 }
 
 /// A handle to a simulated cluster. Clones share the same cluster.
@@ -246,7 +246,7 @@ impl SimCluster {
     }
 
     /// The bug that is injected into the simulated environment.
-    pub(super) fn bug(&self) -> Option<PlantedBug> {
+    pub(super) fn bug(&self) -> Option<EnvironmentBug> {
         self.0.options.bug
     }
 

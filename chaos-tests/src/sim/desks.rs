@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! orders ─► callers ─► desks, the wallet ─► venue (a cluster, and those that are restored from it) ─► books
-//!              └─ answers ─► checks ◄──────────────────── what the books say at that moment ◄───────────┘
+//!              └─ results ─► checks ◄──────────────────── the expected state at that time ◄─────────────┘
 //! ```
 //! Alice's firm has two desks and a wallet. It also holds the key of the bank that issues all assets, so its desks can
 //! swap between Alice and the bank in one transaction. Bob's firm has one desk. Each desk runs the production engine

@@ -21,7 +21,7 @@ pub use kv::KvMedium;
 pub use log::LogMedium;
 
 use crate::rng::lock;
-use crate::sim::bugs::PlantedBug;
+use crate::sim::bugs::EnvironmentBug;
 use crate::sim::world::{Simulation, TraceEvent};
 
 /// The size that every scrub item reports, so that scrubbing takes some virtual time.
@@ -217,7 +217,7 @@ fn write_error(disk: &str, kind: io::ErrorKind) -> StorageFault {
 impl SimDisk {
     /// An empty disk.
     #[must_use]
-    pub fn new(world: &Simulation, name: &str, bug: Option<PlantedBug>) -> Self {
+    pub fn new(world: &Simulation, name: &str, bug: Option<EnvironmentBug>) -> Self {
         let conditions = DiskConditions::new(world);
         let log = LogMedium::new(world, &format!("{name}/log"), &conditions, bug);
         let kv = KvMedium::new(world, &format!("{name}/kv"), &conditions, bug);

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use clap::ValueEnum as _;
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::Party;
 use ledger::governance::{GovernanceStatus, GovernedChange, Quorum, SignedChange};
 use ledger::protocol::Protocol;
@@ -42,7 +42,7 @@ pub enum AppointmentTime {
 /// an injected bug or a given list of faults, so that those runs are unaffected.
 pub(super) fn draw_governance(options: &SimulationOptions, mut cluster: ClusterOptions) -> ClusterOptions {
     let rng = SeededRng::new(options.seed ^ RNG_MASK);
-    let has_injected_bug = options.bug.is_some() || Flaw::ALL.iter().copied().any(is_injected);
+    let has_injected_bug = options.bug.is_some() || InjectedBug::ALL.iter().copied().any(is_injected);
     let is_eligible = options.faults
         && options.fault_kinds.is_empty()
         && options.stolen_keys.is_empty()

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::sim::bugs::PlantedBug;
+use crate::sim::bugs::EnvironmentBug;
 use crate::sim::fault::SimFault;
 use crate::sim::stolen_keys::StolenKey;
 
@@ -48,7 +48,7 @@ pub struct SimulationOptions {
     /// The schedule numbers of the faults to skip. Skipping a fault does not change the other faults.
     pub skipped_faults: BTreeSet<usize>,
     /// A bug injected into the simulated environment, to test that the checks detect it.
-    pub bug: Option<PlantedBug>,
+    pub bug: Option<EnvironmentBug>,
     /// Whether every event is printed to standard error.
     pub prints_trace: bool,
 }

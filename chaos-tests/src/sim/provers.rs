@@ -25,7 +25,7 @@ pub use self::setup::ProverSetup;
 use crate::check::{Property, attestations};
 use crate::rng::lock;
 use crate::sim::access::SimNodeApi;
-use crate::sim::bugs::PlantedBug;
+use crate::sim::bugs::EnvironmentBug;
 use crate::sim::byzantine::ByzantineProver;
 use crate::sim::clock::NodeClock;
 use crate::sim::cluster::{ProverBehaviour, ProverKey, SimCluster};
@@ -172,7 +172,7 @@ impl Provers {
 
     /// Resumes a suspended prover.
     pub fn resume(&self, index: usize) {
-        if self.0.cluster.bug() == Some(PlantedBug::ProverHangsAfterPause) {
+        if self.0.cluster.bug() == Some(EnvironmentBug::ProverHangsAfterPause) {
             return;
         }
         self.task_group(index).into_iter().for_each(|group| group.go_on());

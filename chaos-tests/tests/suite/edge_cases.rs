@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use chaos_tests::check::Property;
 use chaos_tests::sim::fault::SimFault;
-use chaos_tests::{PlantedBug, SimulationOptions, simulate};
+use chaos_tests::{EnvironmentBug, SimulationOptions, simulate};
 
 use crate::bug_search::{BugSearch, find_bugs};
 use crate::environment_bugs::search_for;
@@ -35,6 +35,6 @@ fn every_edge_case_is_attested_and_slow_provers_catch_up_in_full() {
 fn a_prover_that_never_catches_up_fails_the_liveness_check() {
     find_bugs(&[BugSearch {
         expected_message: "batches are attested",
-        ..search_for(PlantedBug::ProverHangsAfterPause)
+        ..search_for(EnvironmentBug::ProverHangsAfterPause)
     }]);
 }

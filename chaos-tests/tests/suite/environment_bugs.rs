@@ -2,13 +2,13 @@
 //! number of seeds.
 
 use crate::bug_search::{BugSearch, Detection, find_bugs};
-use chaos_tests::{PlantedBug, SeedReport, SimulationOptions, simulate};
+use chaos_tests::{EnvironmentBug, SeedReport, SimulationOptions, simulate};
 
-fn options(bug: PlantedBug, seed: u64) -> SimulationOptions {
+fn options(bug: EnvironmentBug, seed: u64) -> SimulationOptions {
     SimulationOptions { bug: Some(bug), fault_kinds: bug.kinds().to_vec(), ..SimulationOptions::new(seed) }
 }
 
-pub(crate) fn search_for(bug: PlantedBug) -> BugSearch {
+pub(crate) fn search_for(bug: EnvironmentBug) -> BugSearch {
     BugSearch {
         name: format!("{bug:?}"),
         description: bug.sentence(),
@@ -24,8 +24,8 @@ pub(crate) fn search_for(bug: PlantedBug) -> BugSearch {
 #[test]
 #[ignore = "long; nightly"]
 fn every_environment_bug_is_found_by_its_intended_check() {
-    find_bugs(&PlantedBug::ALL.iter().copied().map(search_for).collect::<Vec<_>>());
-    assert!(PlantedBug::ALL.len() >= 20);
+    find_bugs(&EnvironmentBug::ALL.iter().copied().map(search_for).collect::<Vec<_>>());
+    assert!(EnvironmentBug::ALL.len() >= 20);
 }
 
 #[test]
@@ -35,7 +35,7 @@ fn a_replica_that_loses_an_output_is_stopped_by_the_comparison_of_heads() {
         report.stopped_nodes.get(&1).is_some_and(|reason| reason.contains("The majority prevails"))
             && report.stopped_nodes.len() == 1
     };
-    let found = (1..=40).find(|seed| stopped(&(search_for(PlantedBug::LoseLiveOutput).simulate)(*seed)));
+    let found = (1..=40).find(|seed| stopped(&(search_for(EnvironmentBug::LoseUnspentOutput).simulate)(*seed)));
     assert!(found.is_some());
 }
 
@@ -43,7 +43,7 @@ fn a_replica_that_loses_an_output_is_stopped_by_the_comparison_of_heads() {
 #[test]
 #[ignore = "long; nightly"]
 fn a_failing_seed_shrinks_to_fewer_faults() {
-    let bug = PlantedBug::TornTail;
+    let bug = EnvironmentBug::TornTail;
     let Some(Detection { seed, report, .. }) = search_for(bug).find() else { panic!("{bug:?} is not found") };
     let options = options(bug, seed);
     let shrunk = chaos_tests::sim::shrink::shrink(&options);

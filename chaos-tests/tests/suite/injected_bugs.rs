@@ -8,7 +8,7 @@ use chaos_tests::check::Property::{self, *};
 use chaos_tests::sim::fault::SimFault;
 use chaos_tests::sim::stolen_keys::StolenKey;
 use chaos_tests::{SeedReport, SimulationOptions, simulate};
-use flaws::Flaw;
+use injected_bugs::InjectedBug;
 
 /// The environment variable that restricts the test to a comma-separated list of bug names.
 const BUG_FILTER_VARIABLE: &str = "SERIATIM_SIM_BUG";
@@ -64,221 +64,241 @@ const fn detected_by_node_check(
 /// - A lost truncation does harm only if a crash hits a window of milliseconds.
 /// - openraft itself ignores an old snapshot, so `sequencer/src/durability.rs` finds that bug without openraft.
 /// - Simulated validators of an earlier set are honest, and nothing forges a prover's chain.
-const fn expected_detection(bug: Flaw) -> Option<ExpectedDetection> {
+const fn expected_detection(bug: InjectedBug) -> Option<ExpectedDetection> {
     match bug {
-        Flaw::AppendBeforeSync => detected_by(&[EqualReplicas, Acknowledgements], 60),
-        Flaw::SyncErrorSwallowed => detected_by(&[EqualReplicas, Acknowledgements], 100),
-        Flaw::PurgeBeforeFlush => detected_by(&[EqualReplicas, Acknowledgements, AppendOnly], 60),
-        Flaw::FlushInTwoSteps => detected_by_node_check(&[], &["do not add up to the head"], 60),
-        Flaw::ReadWithoutMajority => detected_by(&[RealTime], 20),
-        Flaw::ReadWithoutWaiting => detected_by(&[Reads], 60),
-        Flaw::NoDeduplication => detected_by(&[OneOutcome], 20),
-        Flaw::KeyFilterStartsEmpty => detected_by(&[OneOutcome, Outcomes, EqualReplicas, Reads, Acknowledgements], 40),
-        Flaw::StaleFilterLoaded => detected_by(&[OneOutcome, Outcomes, EqualReplicas, Reads, Acknowledgements], 200),
-        Flaw::StaleInputs => detected_by(&[SingleSpend, Outcomes], 40),
-        Flaw::ConflictsUnlinked => detected_by(&[SingleSpend, Outcomes], 40),
-        Flaw::AllocationStays => detected_by(&[SingleSpend, Outcomes], 20),
-        Flaw::TermsSettleAgain | Flaw::ReferenceUsedAgain => detected_by(&[Outcomes], 40),
-        Flaw::HalfAGroup => detected_by(&[Atomicity, Outcomes], 20),
-        Flaw::LogTimeRunsBack => detected_by(&[AppendOnly], 40),
-        Flaw::LogTimeStandsStill => detected_by(&[LogTime], 20),
-        Flaw::OneClockBelieved => detected_with_faults(&[SimFault::JumpClock], &[LogTime], 40),
-        Flaw::ExpiryByLocalClock => detected_by(&[EqualReplicas], 20),
-        Flaw::OutcomesByChance => detected_by(&[EqualReplicas], 20),
-        Flaw::CertificateUnchecked => detected_by(&[Authority], 20),
-        Flaw::SignatureUnchecked => detected_by(&[Authority], 20),
-        Flaw::VerdictsShifted => detected_by(&[Authority], 20),
-        Flaw::UnknownIsRefused => detected_by(&[Authority, Acknowledgements], 40),
-        Flaw::StatePastLog => detected_by(&[EqualReplicas], 100),
-        Flaw::VoteBeforeSync => detected_with_faults(&[SimFault::SplitVote], &[EqualReplicas, Acknowledgements], 400),
-        Flaw::DeafLeaderKeepsLeading => detected_with_faults(&[SimFault::IsolateLeader], &[Availability], 20),
-        Flaw::AddresseeUnchecked => detected_with_faults(&[SimFault::SwapAddresses], &[Identity], 10),
-        Flaw::ClusterUnchecked => detected_with_faults(&[SimFault::SecondLedger], &[Identity], 10),
-        Flaw::IncarnationKept => detected_with_faults(&[SimFault::RestoreBeside], &[Identity], 10),
-        Flaw::RemovedUnchecked => {
+        InjectedBug::AppendBeforeSync => detected_by(&[EqualReplicas, Acknowledgements], 60),
+        InjectedBug::SyncErrorSwallowed => detected_by(&[EqualReplicas, Acknowledgements], 100),
+        InjectedBug::PurgeBeforeFlush => detected_by(&[EqualReplicas, Acknowledgements, AppendOnly], 60),
+        InjectedBug::FlushInTwoSteps => detected_by_node_check(&[], &["do not add up to the head"], 60),
+        InjectedBug::ReadWithoutMajority => detected_by(&[RealTime], 20),
+        InjectedBug::ReadWithoutWaiting => detected_by(&[Reads], 60),
+        InjectedBug::NoDeduplication => detected_by(&[OneOutcome], 20),
+        InjectedBug::KeyFilterStartsEmpty => {
+            detected_by(&[OneOutcome, Outcomes, EqualReplicas, Reads, Acknowledgements], 40)
+        }
+        InjectedBug::StaleFilterLoaded => {
+            detected_by(&[OneOutcome, Outcomes, EqualReplicas, Reads, Acknowledgements], 200)
+        }
+        InjectedBug::StaleInputs => detected_by(&[SingleSpend, Outcomes], 40),
+        InjectedBug::ConflictsUnlinked => detected_by(&[SingleSpend, Outcomes], 40),
+        InjectedBug::AllocationStays => detected_by(&[SingleSpend, Outcomes], 20),
+        InjectedBug::TermsSettleAgain | InjectedBug::ReferenceUsedAgain => detected_by(&[Outcomes], 40),
+        InjectedBug::GroupPartlyApplied => detected_by(&[Atomicity, Outcomes], 20),
+        InjectedBug::LogTimeRunsBack => detected_by(&[AppendOnly], 40),
+        InjectedBug::LogTimeStandsStill => detected_by(&[LogTime], 20),
+        InjectedBug::SingleClockTrusted => detected_with_faults(&[SimFault::JumpClock], &[LogTime], 40),
+        InjectedBug::ExpiryByLocalClock => detected_by(&[EqualReplicas], 20),
+        InjectedBug::NondeterministicOutcomes => detected_by(&[EqualReplicas], 20),
+        InjectedBug::CertificateUnchecked => detected_by(&[Authority], 20),
+        InjectedBug::SignatureUnchecked => detected_by(&[Authority], 20),
+        InjectedBug::VerdictsShifted => detected_by(&[Authority], 20),
+        InjectedBug::UnknownIsRefused => detected_by(&[Authority, Acknowledgements], 40),
+        InjectedBug::StatePastLog => detected_by(&[EqualReplicas], 100),
+        InjectedBug::VoteBeforeSync => {
+            detected_with_faults(&[SimFault::SplitVote], &[EqualReplicas, Acknowledgements], 400)
+        }
+        InjectedBug::DeafLeaderKeepsLeading => detected_with_faults(&[SimFault::IsolateLeader], &[Availability], 20),
+        InjectedBug::AddresseeUnchecked => detected_with_faults(&[SimFault::SwapAddresses], &[Identity], 10),
+        InjectedBug::ClusterUnchecked => detected_with_faults(&[SimFault::SecondLedger], &[Identity], 10),
+        InjectedBug::IncarnationReused => detected_with_faults(&[SimFault::RestoreBeside], &[Identity], 10),
+        InjectedBug::RemovedUnchecked => {
             detected_with_faults(&[SimFault::ReplaceNode, SimFault::StartRemovedNode], &[Identity], 10)
         }
-        Flaw::EmptyNodeVotes => detected_with_faults(&[SimFault::StartEmptyNode], &[Identity], 20),
-        Flaw::StartsUnchecked | Flaw::AcknowledgedUnchecked | Flaw::ExclusionForgotten => {
+        InjectedBug::EmptyNodeVotes => detected_with_faults(&[SimFault::StartEmptyNode], &[Identity], 20),
+        InjectedBug::StartsUnchecked | InjectedBug::AcknowledgedUnchecked | InjectedBug::ExclusionNotPersisted => {
             detected_with_faults(&[SimFault::RollBackDisk], &[Identity], 10)
         }
-        Flaw::SecondCopyUnchecked => detected_with_faults(&[SimFault::CloneDisk], &[Identity], 10),
-        Flaw::HeadsComparedAtOneBatch => detected_by(&[EqualReplicas], 60),
-        Flaw::ReferenceForgottenWithHistory => detected_with_desks(&[SimFault::LoseDeskDisk], &[AtMostOnce]),
-        Flaw::SpellingsDiffer | Flaw::SwapHasOneReference => detected_with_desks(&[], &[AtMostOnce]),
-        Flaw::DecimalsRescale | Flaw::ItemsOvertake => detected_with_desks(&[], &[AsInstructed]),
-        Flaw::DryRunSettles | Flaw::HoldLeavesProposal | Flaw::JournalTakenAsCurrent => {
+        InjectedBug::SecondCopyUnchecked => detected_with_faults(&[SimFault::CloneDisk], &[Identity], 10),
+        InjectedBug::HeadsComparedAtOneBatch => detected_by(&[EqualReplicas], 60),
+        InjectedBug::ReferencePrunedWithHistory => detected_with_desks(&[SimFault::LoseDeskDisk], &[AtMostOnce]),
+        InjectedBug::SpellingsDiffer | InjectedBug::SwapHasOneReference => detected_with_desks(&[], &[AtMostOnce]),
+        InjectedBug::DecimalsRescale | InjectedBug::ItemsOvertake => detected_with_desks(&[], &[AsInstructed]),
+        InjectedBug::DryRunSettles | InjectedBug::HoldLeavesProposal | InjectedBug::JournalTakenAsCurrent => {
             detected_with_desks(&[], &[CorrectResponses])
         }
-        Flaw::UnknownHasNoEffect => {
+        InjectedBug::UnknownHasNoEffect => {
             detected_with_desks(&[SimFault::StallDesk, SimFault::ChangeWeather], &[CorrectResponses])
         }
-        Flaw::RestoreUnnoticed => detected_with_desks(&[SimFault::Restore], &[CorrectResponses]),
-        Flaw::PositionOfAnyHistory => detected_with_desks(&[SimFault::Restore], &[Delivery]),
-        Flaw::GapUntold | Flaw::OldProposalsUnlisted => detected_with_desks(&[SimFault::PauseDesk], &[Delivery]),
-        Flaw::LockedFundsUncounted => detected_with_desks(&[], &[Balances]),
-        Flaw::ConfinementIgnored => detected_with_desks(&[], &[Property::Privacy]),
+        InjectedBug::RestoreUnnoticed => detected_with_desks(&[SimFault::Restore], &[CorrectResponses]),
+        InjectedBug::ForeignCursorAccepted => detected_with_desks(&[SimFault::Restore], &[Delivery]),
+        InjectedBug::GapUnreported | InjectedBug::OldProposalsUnlisted => {
+            detected_with_desks(&[SimFault::PauseDesk], &[Delivery])
+        }
+        InjectedBug::LockedFundsUncounted => detected_with_desks(&[], &[Balances]),
+        InjectedBug::TokenScopeIgnored => detected_with_desks(&[], &[Property::Privacy]),
         // Simulations of private ledgers detect these bugs. See `PRIVACY_BUGS`.
-        Flaw::PassUnverified
-        | Flaw::OthersTermsShown
-        | Flaw::OthersRecordsShown
-        | Flaw::CounterpartiesMixed
-        | Flaw::BalanceShown => None,
+        InjectedBug::ReadCredentialUnverified
+        | InjectedBug::OthersTermsShown
+        | InjectedBug::OthersRecordsShown
+        | InjectedBug::CounterpartiesMixed
+        | InjectedBug::BalanceShown => None,
         // Settlement day simulations detect these bugs. See `SETTLEMENT_DAY_BUGS`.
-        Flaw::SettledBeforeDate
-        | Flaw::StopAnsweredAtOnce
-        | Flaw::AuthorApproves
-        | Flaw::StopStaysLocal
-        | Flaw::ImmediateIgnoresStop
-        | Flaw::CatchUpSkipped
-        | Flaw::LeaseNotAwaited
-        | Flaw::RepeatedHoldUnmarked
-        | Flaw::FileHoldStaysLocal
-        | Flaw::MarkersEndAtPruned
-        | Flaw::MarkerSecretRederived
-        | Flaw::InFlightPaymentIgnored
-        | Flaw::UnseenAmendmentApproved
-        | Flaw::AnyoneReleasesHold
-        | Flaw::TodayByLocalClock
-        | Flaw::DailyTotalIgnored
-        | Flaw::FundedLegNotReserved
-        | Flaw::SettingsNotMirrored
-        | Flaw::StopsNotRepublished
-        | Flaw::ExceptionUnreported
-        | Flaw::ToleranceUnlimited
-        | Flaw::OfferHasOwnTerms
-        | Flaw::ArrivalUnnoticed
-        | Flaw::LargeOnesStarve
-        | Flaw::StatementLacksMovements => None,
+        InjectedBug::SettledBeforeDate
+        | InjectedBug::StopAcknowledgedEarly
+        | InjectedBug::AuthorApproves
+        | InjectedBug::StopStaysLocal
+        | InjectedBug::ImmediateIgnoresStop
+        | InjectedBug::CatchUpSkipped
+        | InjectedBug::LeaseNotAwaited
+        | InjectedBug::RepeatedHoldUnmarked
+        | InjectedBug::FileHoldStaysLocal
+        | InjectedBug::MarkersEndAtPruned
+        | InjectedBug::MarkerSecretRederived
+        | InjectedBug::InFlightPaymentIgnored
+        | InjectedBug::UnseenAmendmentApproved
+        | InjectedBug::AnyoneReleasesHold
+        | InjectedBug::TodayByLocalClock
+        | InjectedBug::DailyTotalIgnored
+        | InjectedBug::FundedLegNotReserved
+        | InjectedBug::SettingsNotMirrored
+        | InjectedBug::StopsNotRepublished
+        | InjectedBug::ExceptionUnreported
+        | InjectedBug::ToleranceUnlimited
+        | InjectedBug::OfferHasOwnTerms
+        | InjectedBug::ArrivalUnnoticed
+        | InjectedBug::LargeInstructionsStarve
+        | InjectedBug::StatementOmitsMovements => None,
         // scripted simulations find these: see `scenarios`
-        Flaw::CorruptReadUnreported
-        | Flaw::ScrubFindingIgnored
-        | Flaw::SnapshotSentUnverified
-        | Flaw::SnapshotReceivedUnverified
-        | Flaw::CorruptLeaderStays
-        | Flaw::RepairIgnoresQuorum
-        | Flaw::RepairsOverlap
-        | Flaw::RepairWithoutSource
-        | Flaw::HeartbeatTimeoutIsInterval
-        | Flaw::WindowIgnoresDelay
-        | Flaw::PreferenceWithoutDelay
-        | Flaw::ReceiptWaitsForAll
-        | Flaw::WholeLogBisected
-        | Flaw::NoRelayToLeader
-        | Flaw::NoPeerCertificates
-        | Flaw::SuccessorUnchecked
-        | Flaw::TransferWithoutBackoff
-        | Flaw::StalledLeaderStays
-        | Flaw::FailedLeaderReturns
-        | Flaw::SharedFaultDeposesLeader
-        | Flaw::TimeoutIgnoresProgress
-        | Flaw::BundleProposedAgain
-        | Flaw::ElectionsWithoutBackoff
-        | Flaw::PauseSilencesLeader
-        | Flaw::RepairFromStaleSource
-        | Flaw::RepairKeepsConflictingLog
-        | Flaw::RepairDropsLogTail
-        | Flaw::RepairLowersVote
-        | Flaw::RepairHidesRollback
-        | Flaw::RepairFromOneMember
-        | Flaw::RemovalOnOneClaim
-        | Flaw::JoinUnchecked
-        | Flaw::SupersededWithoutApproval
-        | Flaw::ParallelRestoreUnchecked
-        | Flaw::OriginalDiskRejected => None,
+        InjectedBug::CorruptReadUnreported
+        | InjectedBug::ScrubFindingIgnored
+        | InjectedBug::SnapshotSentUnverified
+        | InjectedBug::SnapshotReceivedUnverified
+        | InjectedBug::CorruptLeaderStays
+        | InjectedBug::RepairIgnoresQuorum
+        | InjectedBug::RepairsOverlap
+        | InjectedBug::RepairWithoutSource
+        | InjectedBug::HeartbeatTimeoutIsInterval
+        | InjectedBug::WindowIgnoresDelay
+        | InjectedBug::PreferenceWithoutDelay
+        | InjectedBug::ReceiptWaitsForAll
+        | InjectedBug::WholeLogBisected
+        | InjectedBug::NoRelayToLeader
+        | InjectedBug::NoPeerCertificates
+        | InjectedBug::SuccessorUnchecked
+        | InjectedBug::TransferWithoutBackoff
+        | InjectedBug::StalledLeaderStays
+        | InjectedBug::FailedLeaderReturns
+        | InjectedBug::SharedFaultDeposesLeader
+        | InjectedBug::TimeoutIgnoresProgress
+        | InjectedBug::BundleProposedAgain
+        | InjectedBug::ElectionsWithoutBackoff
+        | InjectedBug::PauseSilencesLeader
+        | InjectedBug::RepairFromStaleSource
+        | InjectedBug::RepairKeepsConflictingLog
+        | InjectedBug::RepairDropsLogTail
+        | InjectedBug::RepairLowersVote
+        | InjectedBug::RepairHidesRollback
+        | InjectedBug::RepairFromOneMember
+        | InjectedBug::RemovalOnOneClaim
+        | InjectedBug::JoinUnchecked
+        | InjectedBug::SupersededWithoutApproval
+        | InjectedBug::ParallelRestoreUnchecked
+        | InjectedBug::OriginalDiskRejected => None,
         // a script finds these: see `scenarios::policies`
-        Flaw::FoundingKeyNotRetired
-        | Flaw::RetiredPolicyAccepted
-        | Flaw::RotationWaitsForNextBatch
-        | Flaw::ShortQuorumAccepted
-        | Flaw::ForeignKeysAccepted
-        | Flaw::SignerCheckEndsEarly
-        | Flaw::PolicySignatureUnchecked
-        | Flaw::SpendKeysChangePolicy
-        | Flaw::KeyPossessionUnchecked
-        | Flaw::UnreachableThresholdAccepted
-        | Flaw::PolicyChangeReplayed
-        | Flaw::RecoveryReplayed
-        | Flaw::RecoveryDelayIgnored
-        | Flaw::LeapCompletesRecovery
-        | Flaw::VetoIgnored
-        | Flaw::RetiredCredentialAccepted
-        | Flaw::StreamOutlivesRotation
-        | Flaw::UnauthorisedDuplicateAnswered
-        | Flaw::UnauthorisedIsFinal
-        | Flaw::StoredPoliciesOverlooked => None,
+        InjectedBug::FoundingKeyNotRetired
+        | InjectedBug::RetiredPolicyAccepted
+        | InjectedBug::RotationWaitsForNextBatch
+        | InjectedBug::ShortQuorumAccepted
+        | InjectedBug::ForeignKeysAccepted
+        | InjectedBug::SignerCheckEndsEarly
+        | InjectedBug::PolicySignatureUnchecked
+        | InjectedBug::SpendKeysChangePolicy
+        | InjectedBug::KeyPossessionUnchecked
+        | InjectedBug::UnreachableThresholdAccepted
+        | InjectedBug::PolicyChangeReplayed
+        | InjectedBug::RecoveryReplayed
+        | InjectedBug::RecoveryDelayIgnored
+        | InjectedBug::LeapCompletesRecovery
+        | InjectedBug::VetoIgnored
+        | InjectedBug::RetiredCredentialAccepted
+        | InjectedBug::StreamOutlivesRotation
+        | InjectedBug::UnauthorisedDuplicateDisclosed
+        | InjectedBug::UnauthorisedIsFinal
+        | InjectedBug::StoredPoliciesOverlooked => None,
         // the restore hold has its own scenario
-        Flaw::RestoreNotHeld => None,
+        InjectedBug::RestoreNotHeld => None,
         // The swap workload detects these bugs. See `SWAP_BUGS`.
-        Flaw::SwapNetUnchecked | Flaw::AcceptanceGivenUp => None,
+        InjectedBug::SwapNetUnchecked | InjectedBug::AcceptanceGivenUp => None,
         // Applications on the settlement API detect these bugs. See `SDK_BUGS`.
-        Flaw::RepeatNotLookedUp
-        | Flaw::RepeatContentUnchecked
-        | Flaw::NotAfterIgnored
-        | Flaw::CursorSkipsRestOfBatch
-        | Flaw::PaymentWithoutReference => None,
+        InjectedBug::RepeatNotLookedUp
+        | InjectedBug::RepeatContentUnchecked
+        | InjectedBug::NotAfterIgnored
+        | InjectedBug::CursorSkipsRestOfBatch
+        | InjectedBug::PaymentWithoutReference => None,
         // The bookkeeping workload detects these bugs. See `BOOKKEEPING_BUGS`.
-        Flaw::ChangeWithoutEvent | Flaw::BalanceCursorReadFirst => None,
+        InjectedBug::ChangeWithoutEvent | InjectedBug::BalanceCursorReadFirst => None,
         // The simulated attacker exposes these bugs. See `GOVERNANCE_BUGS`.
-        Flaw::UnsignedChangeApplied
-        | Flaw::OneGovernorSuffices
-        | Flaw::ChangeOfAnyEpoch
-        | Flaw::VotersUnchecked
-        | Flaw::RestoreUnapproved
-        | Flaw::SnapshotUnvouched => None,
-        Flaw::TruncationBeforeSync
-        | Flaw::OldSnapshotInstalled
-        | Flaw::MembersInOneStep
-        | Flaw::NettingUnchecked
-        | Flaw::OldEpochAccepted
-        | Flaw::PreparedUnderOldValidators
-        | Flaw::StalePrefetchUsed
-        | Flaw::QueryIgnoresFlush
-        | Flaw::SubscriberSkipsBatch
-        | Flaw::StalePrecomputedEffects
-        | Flaw::UnattestedPruned
-        | Flaw::SkippedBatchesAttested
-        | Flaw::UnarchivedPruned
-        | Flaw::ArchiveGapConfirmed
-        | Flaw::NeededCheckpointDeleted
-        | Flaw::AttestedWithoutCheckpoint
-        | Flaw::LateAttestationIgnored
-        | Flaw::AttestationLinkUnchecked => None,
+        InjectedBug::UnsignedChangeApplied
+        | InjectedBug::OneGovernorSuffices
+        | InjectedBug::ChangeOfAnyEpoch
+        | InjectedBug::VotersUnchecked
+        | InjectedBug::RestoreUnapproved
+        | InjectedBug::SnapshotNotCosigned => None,
+        InjectedBug::TruncationBeforeSync
+        | InjectedBug::OldSnapshotInstalled
+        | InjectedBug::MembersInOneStep
+        | InjectedBug::NettingUnchecked
+        | InjectedBug::OldEpochAccepted
+        | InjectedBug::PreparedUnderOldValidators
+        | InjectedBug::StalePrefetchUsed
+        | InjectedBug::QueryIgnoresFlush
+        | InjectedBug::SubscriberSkipsBatch
+        | InjectedBug::StalePrecomputedEffects
+        | InjectedBug::UnattestedPruned
+        | InjectedBug::SkippedBatchesAttested
+        | InjectedBug::UnarchivedPruned
+        | InjectedBug::ArchiveGapConfirmed
+        | InjectedBug::NeededCheckpointDeleted
+        | InjectedBug::AttestedWithoutCheckpoint
+        | InjectedBug::LateAttestationIgnored
+        | InjectedBug::AttestationLinkUnchecked => None,
     }
 }
 
 /// Bugs that the provers must also detect independently, by refusing to attest, each with the maximum number of seeds.
-const PROVER_DETECTED_BUGS: [(Flaw, u64); 5] = [
-    (Flaw::StaleInputs, 200),
-    (Flaw::ConflictsUnlinked, 200),
-    (Flaw::HalfAGroup, 40),
-    (Flaw::TermsSettleAgain, 200),
-    (Flaw::ReferenceUsedAgain, 200),
+const PROVER_DETECTED_BUGS: [(InjectedBug, u64); 5] = [
+    (InjectedBug::StaleInputs, 200),
+    (InjectedBug::ConflictsUnlinked, 200),
+    (InjectedBug::GroupPartlyApplied, 40),
+    (InjectedBug::TermsSettleAgain, 200),
+    (InjectedBug::ReferenceUsedAgain, 200),
 ];
 
 /// Bugs that an attacker with one stolen key must expose on a governed ledger, each with the expected properties and
 /// message.
-const GOVERNANCE_BUGS: [(Flaw, StolenKey, &[Property], &str); 6] = [
-    (Flaw::UnsignedChangeApplied, StolenKey::Node, &[Governors], "that no governor has signed"),
-    (Flaw::OneGovernorSuffices, StolenKey::Governor, &[Governors], "that 1 of the 2 required governors"),
-    (Flaw::ChangeOfAnyEpoch, StolenKey::Operator, &[Governors], "that was signed for epoch"),
-    (Flaw::VotersUnchecked, StolenKey::Node, &[Governors], "against the governors' signed membership"),
+const GOVERNANCE_BUGS: [(InjectedBug, StolenKey, &[Property], &str); 6] = [
+    (InjectedBug::UnsignedChangeApplied, StolenKey::Node, &[Governors], "that no governor has signed"),
     (
-        Flaw::RestoreUnapproved,
+        InjectedBug::OneGovernorSuffices,
+        StolenKey::Governor,
+        &[Governors],
+        "that 1 of the 2 required governors",
+    ),
+    (InjectedBug::ChangeOfAnyEpoch, StolenKey::Operator, &[Governors], "that was signed for epoch"),
+    (
+        InjectedBug::VotersUnchecked,
+        StolenKey::Node,
+        &[Governors],
+        "against the governors' signed membership",
+    ),
+    (
+        InjectedBug::RestoreUnapproved,
         StolenKey::Operator,
         &[Governors],
         "before the governors approved the restore",
     ),
-    (Flaw::SnapshotUnvouched, StolenKey::Node, &[Authority], "has installed a forged snapshot"),
+    (InjectedBug::SnapshotNotCosigned, StolenKey::Node, &[Authority], "has installed a forged snapshot"),
 ];
 
 /// Bugs that the swap workload must detect, each with the expected properties and message.
-const SWAP_BUGS: [(Flaw, &[Property], &str); 2] = [
-    (Flaw::SwapNetUnchecked, &[AsInstructed], "differs from the terms"),
-    (Flaw::AcceptanceGivenUp, &[CorrectResponses], "that a swap failed"),
+const SWAP_BUGS: [(InjectedBug, &[Property], &str); 2] = [
+    (InjectedBug::SwapNetUnchecked, &[AsInstructed], "differs from the terms"),
+    (InjectedBug::AcceptanceGivenUp, &[CorrectResponses], "that a swap failed"),
 ];
 
-fn swap_search((bug, expected_properties, expected_message): (Flaw, &'static [Property], &'static str)) -> BugSearch {
+fn swap_search(
+    (bug, expected_properties, expected_message): (InjectedBug, &'static [Property], &'static str),
+) -> BugSearch {
     let simulate = with_injected_bug(bug, crate::swaps::with_swaps);
     let (name, description) = (bug.to_string(), bug.sentence());
     BugSearch {
@@ -294,26 +314,28 @@ fn swap_search((bug, expected_properties, expected_message): (Flaw, &'static [Pr
 }
 
 /// Bugs that the bookkeeping workload must detect, each with the expected properties and message.
-const BOOKKEEPING_BUGS: [(Flaw, &[Property], &str); 2] = [
-    (Flaw::ChangeWithoutEvent, &[Property::Balances], "add up to"),
-    (Flaw::BalanceCursorReadFirst, &[Property::Balances], "but its balance is"),
+const BOOKKEEPING_BUGS: [(InjectedBug, &[Property], &str); 2] = [
+    (InjectedBug::ChangeWithoutEvent, &[Property::Balances], "add up to"),
+    (InjectedBug::BalanceCursorReadFirst, &[Property::Balances], "but its balance is"),
 ];
 
-fn bookkeeping_search(bug: (Flaw, &'static [Property], &'static str)) -> BugSearch {
+fn bookkeeping_search(bug: (InjectedBug, &'static [Property], &'static str)) -> BugSearch {
     BugSearch { layer: "books", simulate: with_injected_bug(bug.0, crate::sdk::with_books), ..sdk_search(bug) }
 }
 
 /// Bugs that applications on the settlement API must detect, each with the expected properties and message.
-const SDK_BUGS: [(Flaw, &[Property], &str); 6] = [
-    (Flaw::SubscriberSkipsBatch, &[Delivery], "the stream skipped"),
-    (Flaw::RepeatNotLookedUp, &[CorrectResponses], "the reference had been used before the call"),
-    (Flaw::RepeatContentUnchecked, &[CorrectResponses], "that settlement has different content"),
-    (Flaw::NotAfterIgnored, &[AsInstructed], "despite its not_after"),
-    (Flaw::CursorSkipsRestOfBatch, &[Delivery], "the stream skipped"),
-    (Flaw::PaymentWithoutReference, &[AtMostOnce], "without a reference"),
+const SDK_BUGS: [(InjectedBug, &[Property], &str); 6] = [
+    (InjectedBug::SubscriberSkipsBatch, &[Delivery], "the stream skipped"),
+    (InjectedBug::RepeatNotLookedUp, &[CorrectResponses], "the reference had been used before the call"),
+    (InjectedBug::RepeatContentUnchecked, &[CorrectResponses], "that settlement has different content"),
+    (InjectedBug::NotAfterIgnored, &[AsInstructed], "despite its not_after"),
+    (InjectedBug::CursorSkipsRestOfBatch, &[Delivery], "the stream skipped"),
+    (InjectedBug::PaymentWithoutReference, &[AtMostOnce], "without a reference"),
 ];
 
-fn sdk_search((bug, expected_properties, expected_message): (Flaw, &'static [Property], &'static str)) -> BugSearch {
+fn sdk_search(
+    (bug, expected_properties, expected_message): (InjectedBug, &'static [Property], &'static str),
+) -> BugSearch {
     let simulate = with_injected_bug(bug, crate::sdk::with_sdk);
     let (name, description) = (bug.to_string(), bug.sentence());
     BugSearch {
@@ -329,15 +351,15 @@ fn sdk_search((bug, expected_properties, expected_message): (Flaw, &'static [Pro
 }
 
 /// Bugs that appear on private ledgers, each with the expected message and whether the simulation needs desks.
-const PRIVACY_BUGS: [(Flaw, &str, bool); 5] = [
-    (Flaw::PassUnverified, "shows an outsider", false),
-    (Flaw::OthersTermsShown, "ListProposals by terms shows an outsider", false),
-    (Flaw::OthersRecordsShown, "WatchUpdates shows an outsider", false),
-    (Flaw::CounterpartiesMixed, "different counterparties", true),
-    (Flaw::BalanceShown, "more than it pays", true),
+const PRIVACY_BUGS: [(InjectedBug, &str, bool); 5] = [
+    (InjectedBug::ReadCredentialUnverified, "shows an outsider", false),
+    (InjectedBug::OthersTermsShown, "ListProposals by terms shows an outsider", false),
+    (InjectedBug::OthersRecordsShown, "WatchUpdates shows an outsider", false),
+    (InjectedBug::CounterpartiesMixed, "different counterparties", true),
+    (InjectedBug::BalanceShown, "more than it pays", true),
 ];
 
-fn privacy_search((bug, expected_message, desks): (Flaw, &'static str, bool)) -> BugSearch {
+fn privacy_search((bug, expected_message, desks): (InjectedBug, &'static str, bool)) -> BugSearch {
     let simulate =
         with_injected_bug(bug, move |seed| SimulationOptions { desks, ..crate::privacy::with_private_ledger(seed) });
     let (name, description, expected_properties) = (bug.to_string(), bug.sentence(), &[Property::Privacy]);
@@ -354,36 +376,36 @@ fn privacy_search((bug, expected_message, desks): (Flaw, &'static str, bool)) ->
 }
 
 /// Bugs that the settlement day simulation must detect, each with the expected properties and message.
-const SETTLEMENT_DAY_BUGS: [(Flaw, &[Property], &str); 25] = [
-    (Flaw::MarkerSecretRederived, &[AsInstructed], "settles after a rotation"),
-    (Flaw::RepeatedHoldUnmarked, &[AsInstructed], "after a repeated hold"),
-    (Flaw::FileHoldStaysLocal, &[AsInstructed], "another desk's offer"),
-    (Flaw::MarkersEndAtPruned, &[AsInstructed], "markers were pruned"),
-    (Flaw::StopStaysLocal, &[AsInstructed], "a stopped payment settles"),
-    (Flaw::ImmediateIgnoresStop, &[AsInstructed], "a stopped payment settles"),
-    (Flaw::CatchUpSkipped, &[AsInstructed], "at a desk that was behind"),
-    (Flaw::LeaseNotAwaited, &[AsInstructed], "at a desk that was behind"),
-    (Flaw::InFlightPaymentIgnored, &[AsInstructed], "that was in flight"),
-    (Flaw::UnseenAmendmentApproved, &[AsInstructed], "an unseen amendment"),
-    (Flaw::AnyoneReleasesHold, &[AsInstructed], "after Hold"),
-    (Flaw::TodayByLocalClock, &[AsInstructed], "a wrong clock"),
-    (Flaw::DailyTotalIgnored, &[AsInstructed], "daily threshold"),
-    (Flaw::FundedLegNotReserved, &[Recovery], "both legs have arrived"),
-    (Flaw::SettingsNotMirrored, &[AsInstructed], "the loss of a file"),
-    (Flaw::StopsNotRepublished, &[AsInstructed], "a restore of the ledger"),
-    (Flaw::ExceptionUnreported, &[CorrectResponses], "no exception"),
-    (Flaw::SettledBeforeDate, &[AsInstructed], "before its date"),
-    (Flaw::StopAnsweredAtOnce, &[AsInstructed], "settles"),
-    (Flaw::AuthorApproves, &[AsInstructed], "an author approves"),
-    (Flaw::ToleranceUnlimited, &[AsInstructed], "other than they are written"),
-    (Flaw::OfferHasOwnTerms, &[AtMostOnce], "and again"),
-    (Flaw::ArrivalUnnoticed, &[Recovery], "stays LackingFunds"),
-    (Flaw::LargeOnesStarve, &[Recovery], "takes the funds"),
-    (Flaw::StatementLacksMovements, &[Balances], "does not add up"),
+const SETTLEMENT_DAY_BUGS: [(InjectedBug, &[Property], &str); 25] = [
+    (InjectedBug::MarkerSecretRederived, &[AsInstructed], "settles after a rotation"),
+    (InjectedBug::RepeatedHoldUnmarked, &[AsInstructed], "after a repeated hold"),
+    (InjectedBug::FileHoldStaysLocal, &[AsInstructed], "another desk's offer"),
+    (InjectedBug::MarkersEndAtPruned, &[AsInstructed], "markers were pruned"),
+    (InjectedBug::StopStaysLocal, &[AsInstructed], "a stopped payment settles"),
+    (InjectedBug::ImmediateIgnoresStop, &[AsInstructed], "a stopped payment settles"),
+    (InjectedBug::CatchUpSkipped, &[AsInstructed], "at a desk that was behind"),
+    (InjectedBug::LeaseNotAwaited, &[AsInstructed], "at a desk that was behind"),
+    (InjectedBug::InFlightPaymentIgnored, &[AsInstructed], "that was in flight"),
+    (InjectedBug::UnseenAmendmentApproved, &[AsInstructed], "an unseen amendment"),
+    (InjectedBug::AnyoneReleasesHold, &[AsInstructed], "after Hold"),
+    (InjectedBug::TodayByLocalClock, &[AsInstructed], "a wrong clock"),
+    (InjectedBug::DailyTotalIgnored, &[AsInstructed], "daily threshold"),
+    (InjectedBug::FundedLegNotReserved, &[Recovery], "both legs have arrived"),
+    (InjectedBug::SettingsNotMirrored, &[AsInstructed], "the loss of a file"),
+    (InjectedBug::StopsNotRepublished, &[AsInstructed], "a restore of the ledger"),
+    (InjectedBug::ExceptionUnreported, &[CorrectResponses], "no exception"),
+    (InjectedBug::SettledBeforeDate, &[AsInstructed], "before its date"),
+    (InjectedBug::StopAcknowledgedEarly, &[AsInstructed], "settles"),
+    (InjectedBug::AuthorApproves, &[AsInstructed], "an author approves"),
+    (InjectedBug::ToleranceUnlimited, &[AsInstructed], "other than they are written"),
+    (InjectedBug::OfferHasOwnTerms, &[AtMostOnce], "and again"),
+    (InjectedBug::ArrivalUnnoticed, &[Recovery], "stays LackingFunds"),
+    (InjectedBug::LargeInstructionsStarve, &[Recovery], "takes the funds"),
+    (InjectedBug::StatementOmitsMovements, &[Balances], "does not add up"),
 ];
 
 fn settlement_day_search(
-    (bug, expected_properties, expected_message): (Flaw, &'static [Property], &'static str),
+    (bug, expected_properties, expected_message): (InjectedBug, &'static [Property], &'static str),
 ) -> BugSearch {
     let simulate = with_injected_bug(bug, crate::day::with_settlement_day);
     let (name, description) = (bug.to_string(), bug.sentence());
@@ -400,7 +422,7 @@ fn settlement_day_search(
 }
 
 fn governance_search(
-    (bug, key, expected_properties, expected_message): (Flaw, StolenKey, &'static [Property], &'static str),
+    (bug, key, expected_properties, expected_message): (InjectedBug, StolenKey, &'static [Property], &'static str),
 ) -> BugSearch {
     let simulate = with_injected_bug(bug, move |seed| crate::governors::without_faults(seed, true, &[key]));
     let (name, description) = (bug.to_string(), bug.sentence());
@@ -425,18 +447,18 @@ fn every_governance_bug_is_found_by_an_attacker_with_one_key() {
 }
 
 fn with_injected_bug(
-    bug: Flaw,
+    bug: InjectedBug,
     options: impl Fn(u64) -> SimulationOptions + Sync + 'static,
 ) -> Box<dyn Fn(u64) -> SeedReport + Sync> {
     Box::new(move |seed| {
-        flaws::plant(Some(bug));
+        injected_bugs::inject(Some(bug));
         let report = simulate(&options(seed));
-        flaws::plant(None);
+        injected_bugs::inject(None);
         report
     })
 }
 
-fn simulate_with(bug: Flaw, kinds: &'static [SimFault], desks: bool) -> Box<dyn Fn(u64) -> SeedReport + Sync> {
+fn simulate_with(bug: InjectedBug, kinds: &'static [SimFault], desks: bool) -> Box<dyn Fn(u64) -> SeedReport + Sync> {
     with_injected_bug(bug, move |seed| SimulationOptions {
         fault_kinds: kinds.to_vec(),
         desks,
@@ -444,7 +466,7 @@ fn simulate_with(bug: Flaw, kinds: &'static [SimFault], desks: bool) -> Box<dyn 
     })
 }
 
-fn simulation_search(bug: Flaw) -> Option<BugSearch> {
+fn simulation_search(bug: InjectedBug) -> Option<BugSearch> {
     let ExpectedDetection { expected_properties, expected_stop_messages, seeds_max, kinds, desks } =
         expected_detection(bug)?;
     let simulate = simulate_with(bug, kinds, desks);
@@ -462,7 +484,7 @@ fn simulation_search(bug: Flaw) -> Option<BugSearch> {
     })
 }
 
-fn prover_search((bug, seeds_max): (Flaw, u64)) -> BugSearch {
+fn prover_search((bug, seeds_max): (InjectedBug, u64)) -> BugSearch {
     let (name, description, layer, expected_message) =
         (bug.to_string(), bug.sentence(), "prover", "raises an alarm over batch");
     let (expected_properties, expected_stop_messages): (&[Property], &[&str]) = (&[Attestations], &[]);
@@ -480,7 +502,7 @@ fn prover_search((bug, seeds_max): (Flaw, u64)) -> BugSearch {
 
 #[test]
 fn every_bug_of_production_code_is_found_by_the_check_meant_for_it() {
-    let searches = Flaw::ALL
+    let searches = InjectedBug::ALL
         .iter()
         .copied()
         .filter_map(simulation_search)
@@ -499,7 +521,7 @@ fn every_bug_of_production_code_is_found_by_the_check_meant_for_it() {
 /// Randomly generated impairments must expose both a stall and a needless election, without a scripted scenario.
 #[test]
 fn generated_impairments_find_bugs_in_the_rules_about_progress() {
-    let search = |(bug, expected_message): (Flaw, &'static str)| {
+    let search = |(bug, expected_message): (InjectedBug, &'static str)| {
         let simulate = with_injected_bug(bug, crate::availability::with_impairments);
         let (name, description) = (bug.to_string(), bug.sentence());
         BugSearch {
@@ -513,7 +535,7 @@ fn generated_impairments_find_bugs_in_the_rules_about_progress() {
             simulate,
         }
     };
-    let bugs = [(Flaw::StalledLeaderStays, "committed"), (Flaw::PauseSilencesLeader, "elections")];
+    let bugs = [(InjectedBug::StalledLeaderStays, "committed"), (InjectedBug::PauseSilencesLeader, "elections")];
     let searches: Vec<_> = bugs.map(search).into_iter().filter(is_selected).collect();
     if !searches.is_empty() {
         find_bugs(&searches);

@@ -23,7 +23,7 @@ mod scenarios;
 mod bug_search;
 mod environment_bugs;
 mod samples;
-#[cfg(feature = "planted")]
+#[cfg(feature = "injected-bugs")]
 mod injected_bugs;
 
 /// The product's allocator, which is faster than the system's for thousands of simulated worlds.

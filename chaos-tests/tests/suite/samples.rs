@@ -3,7 +3,7 @@
 use chaos_tests::check::Property;
 use chaos_tests::sim::fault::SimFault;
 use chaos_tests::sim::stolen_keys::StolenKey;
-use chaos_tests::{PlantedBug, SimulationOptions, simulate};
+use chaos_tests::{EnvironmentBug, SimulationOptions, simulate};
 
 use crate::bug_search::find_bugs;
 use crate::day::with_settlement_day;
@@ -56,5 +56,5 @@ fn a_seed_is_reproducible() {
 
 #[test]
 fn the_checks_find_injected_bugs() {
-    find_bugs(&[PlantedBug::AcknowledgeBeforeSync, PlantedBug::LoseLiveOutput].map(search_for));
+    find_bugs(&[EnvironmentBug::AcknowledgeBeforeSync, EnvironmentBug::LoseUnspentOutput].map(search_for));
 }

@@ -40,7 +40,7 @@ type Verdict = Result<(), String>;
 /// Defines a test for each scenario, with the injected bugs that it must detect and the error message expected for
 /// each.
 macro_rules! scenarios {
-    ($($name:ident $(, $flaw:ident => $words:literal)*;)+) => {
+    ($($name:ident $(, $bug:ident => $words:literal)*;)+) => {
         mod passes {
             $(#[test]
             fn $name() {
@@ -48,16 +48,16 @@ macro_rules! scenarios {
             })+
         }
 
-        #[cfg(feature = "planted")]
+        #[cfg(feature = "injected-bugs")]
         #[test]
         fn injected_bugs_are_detected() {
             let mut missed = Vec::new();
             $($(
-                flaws::plant(Some(flaws::Flaw::$flaw));
+                injected_bugs::inject(Some(injected_bugs::InjectedBug::$bug));
                 let verdict = crate::scenarios::run($name);
-                flaws::plant(None);
+                injected_bugs::inject(None);
                 if !verdict.as_ref().is_err_and(|what| what.contains($words)) {
-                    missed.push(format!("{}: {verdict:?}", flaws::Flaw::$flaw));
+                    missed.push(format!("{}: {verdict:?}", injected_bugs::InjectedBug::$bug));
                 }
             )*)+
             assert!(missed.is_empty(), "not found:\n{}", missed.join("\n"));

@@ -147,7 +147,7 @@ fn a_delayed_fault_does_not_fire_after_faults_have_ended() {
 #[test]
 #[ignore = "long"]
 fn regression_seeds_pass() {
-    let regression_seeds = include_str!("../kept_seeds.txt");
+    let regression_seeds = include_str!("../regression_seeds.txt");
     for line in regression_seeds.lines().filter(|line| !line.starts_with('#')) {
         let (modes, numbers) = line.split_at(line.find(|it: char| it.is_ascii_digit()).unwrap());
         let [desks, day, swaps, sdk, policies, governors, private] =

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! enqueue ─► window (bounds open submissions) ─► pipeline task ─► stream to one node
-//!                  outcomes ◄─ open flights by tag ◄─ results, in any order
+//!                  outcomes ◄─ in flight,   by tag ◄─ results, in any order
 //! ```
 //! Queued submissions are batched into messages. If the stream breaks, every submission without a response is resent
 //! unchanged to the next node. A busy node stalls the pipeline, and callers then wait once the limit on open

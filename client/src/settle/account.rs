@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, SystemTime};
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::reference_retention::ReferenceStatus;
 use ledger::{AssetType, LogTime, Party, SettlementReference};
 use proto::convert::Balances;
@@ -88,7 +88,7 @@ impl Account {
     /// ```
     #[must_use = "the limit applies only to the returned handle"]
     pub fn not_after(&self, time: SystemTime) -> Self {
-        Self { not_after: (!is_injected(Flaw::NotAfterIgnored)).then_some(to_log_time(time)), ..self.clone() }
+        Self { not_after: (!is_injected(InjectedBug::NotAfterIgnored)).then_some(to_log_time(time)), ..self.clone() }
     }
 
     /// Returns a handle with another timeout. A write that times out can still commit.

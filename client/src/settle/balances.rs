@@ -1,8 +1,8 @@
 //! Current and historical balances. Nodes sum the unspent outputs, and a historical balance is the current balance
 //! minus all later changes.
 
-use flaws::{Flaw, is_injected};
 use futures::future::try_join_all;
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::AssetType;
 use ledger::books::{AssetBalance, AssetBalances, add_to_balance};
 use proto::convert::Balances;
@@ -35,7 +35,7 @@ impl Account {
     #[compiled_once]
     pub async fn balance(&self, asset: &Asset) -> Result<Balance, Error> {
         let early_cursor =
-            if is_injected(Flaw::BalanceCursorReadFirst) { Some(self.ledger().cursor().await?) } else { None };
+            if is_injected(InjectedBug::BalanceCursorReadFirst) { Some(self.ledger().cursor().await?) } else { None };
         let Balances { head, mut assets } =
             self.ledger().read(self.timeout, || self.fetch_balances(Some(asset.id()))).await?;
         Ok(Balance::new(

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use flaws::{Flaw, is_injected};
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::{Head, Party};
 use proto::convert::BatchChanges;
 use proto::{Problem, ProblemKind};
@@ -118,7 +118,7 @@ impl ChangeFeed {
 async fn subscribe(ledger: &Ledger, parties: &[Party], after: Option<&Cursor>) -> Result<BatchChunkStream, Error> {
     let from_batch = match after {
         Some(cursor) => {
-            let skips = is_injected(Flaw::CursorSkipsRestOfBatch) && cursor.0.last_event.is_some();
+            let skips = is_injected(InjectedBug::CursorSkipsRestOfBatch) && cursor.0.last_event.is_some();
             ledger.check_cursor(cursor).await? + u64::from(skips)
         }
         None => 1,

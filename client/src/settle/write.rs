@@ -12,7 +12,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::reference_retention::ReferenceStatus;
 use ledger::{LogTime, SettlementEvent, SettlementReference, TransactionId};
 use proto::ProblemKind;
@@ -198,7 +198,7 @@ impl Call {
                     Err(failure) => failure,
                 },
             };
-            if !is_injected(Flaw::RepeatNotLookedUp)
+            if !is_injected(InjectedBug::RepeatNotLookedUp)
                 && let Some(output) = Box::pin(self.check_existing(write)).await?
             {
                 return Ok(output);
@@ -252,7 +252,7 @@ impl Call {
     ) -> Result<Option<Settlement>, Error> {
         let is_same_write = status.found.as_ref().is_some_and(|(event, _)| is_same_write(event));
         match self.account.settlement_from_status(status).await? {
-            Some(other) if !is_same_write && !is_injected(Flaw::RepeatContentUnchecked) => {
+            Some(other) if !is_same_write && !is_injected(InjectedBug::RepeatContentUnchecked) => {
                 Err(Error::reference_conflict(other))
             }
             found => Ok(found.map(|original| Settlement { is_repeat: true, ..original })),
@@ -275,7 +275,7 @@ impl Call {
     }
 
     pub(super) fn enqueue(&self, request: Request, guard: Option<RequestGuard>) -> Result<strategy::Settlement, Error> {
-        let is_omitted = is_injected(Flaw::PaymentWithoutReference) && request.terms().legs.len() == 1;
+        let is_omitted = is_injected(InjectedBug::PaymentWithoutReference) && request.terms().legs.len() == 1;
         let reference = Some(self.reference()?).filter(|_| !is_omitted);
         Ok(self.account.strategy()?.settle_until(request, reference, self.account.not_after, guard))
     }

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use checker::archive::{Archive, Fact, FactKey, HistoryHorizon};
-use flaws::{Flaw, is_injected};
 use foldhash::HashSet;
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::identifier::{append_canonical_bytes, canonical_bytes};
 use storage::{RowExpiry, ScratchTable};
 
@@ -69,7 +69,7 @@ impl Archive for DiskArchive {
 
     fn add(&self, facts: &[Fact], horizon: HistoryHorizon) -> io::Result<()> {
         let _adding = self.add_lock.write().unwrap_or_else(PoisonError::into_inner);
-        if !is_injected(Flaw::StalePrefetchUsed) {
+        if !is_injected(InjectedBug::StalePrefetchUsed) {
             lock(&self.absent_keys).clear();
         }
         *self.horizon.lock().unwrap_or_else(PoisonError::into_inner) = horizon;

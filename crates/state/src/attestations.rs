@@ -14,7 +14,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use checker::attestation::{AttestationFault, BATCHES_MAX};
 use checker::{Attestation, Statement, Verdict};
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::check::LedgerIdentity;
 use ledger::entry::Configuration;
 use ledger::{Hash, Limits, Party};
@@ -319,7 +319,7 @@ fn decode_and_validate(
             is_backfill || (named_predecessor == predecessor && statement.first_batch >= expected)
         }
     };
-    if !is_next && !is_injected(Flaw::AttestationLinkUnchecked) {
+    if !is_next && !is_injected(InjectedBug::AttestationLinkUnchecked) {
         return Err(AttestationRefusal::OutOfSequence { first: statement.first_batch, expected, predecessor });
     }
     if statement.last_batch > head.batch {

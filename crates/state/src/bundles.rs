@@ -1,7 +1,7 @@
 //! Applies a certified bundle: admits it, computes its effects, and installs them in memory.
 
 use bytes::Bytes;
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::apply::{
     self, AdmissionFault, AdmittedBundle, BatchContext, BatchEffects, DecodedBundle, PolicyEffects, PolicyView,
 };
@@ -102,9 +102,9 @@ impl LedgerState {
 
 pub(super) fn next_log_time(core: &CoreRow, leader_time: LogTime) -> LogTime {
     let head = core.commitments.head();
-    if is_injected(Flaw::LogTimeRunsBack) {
+    if is_injected(InjectedBug::LogTimeRunsBack) {
         leader_time
-    } else if is_injected(Flaw::LogTimeStandsStill) && head.batch >= 50 {
+    } else if is_injected(InjectedBug::LogTimeStandsStill) && head.batch >= 50 {
         head.log_time
     } else {
         leader_time.max(head.log_time)

@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::Party;
 use ledger::coverage::{BatchSet, Coverage};
 use ledger::identifier::append_canonical_bytes;
@@ -77,7 +77,7 @@ impl CoverageRow {
     }
 
     pub(super) fn add_proof(&mut self, key: Party, batches: RangeInclusive<u64>) {
-        let first = if is_injected(Flaw::SkippedBatchesAttested) { 1 } else { *batches.start() };
+        let first = if is_injected(InjectedBug::SkippedBatchesAttested) { 1 } else { *batches.start() };
         self.proved_by.entry(key).or_default().insert(first..=*batches.end());
     }
 }
@@ -126,7 +126,7 @@ impl CoreRow {
 
     /// The last batch that the archive has confirmed, if pruning waits for it.
     pub(super) fn awaited_archive_batch(&self) -> Option<u64> {
-        let waits = self.coverage_settings.waits_for_archive && !is_injected(Flaw::UnarchivedPruned);
+        let waits = self.coverage_settings.waits_for_archive && !is_injected(InjectedBug::UnarchivedPruned);
         self.coverage.as_ref().filter(|_| waits).map(|coverage| coverage.archived_batch)
     }
 

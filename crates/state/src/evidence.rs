@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::Party;
 use ledger::coverage::BatchSet;
 use ledger::protocol::Protocol;
@@ -211,7 +211,7 @@ impl CoreRow {
         // an operator who removes the last key has one retention period to add its replacement
         let had_provers =
             self.evidence.as_ref().is_some_and(|it| it.last_batch_with_provers >= self.history.beginning().batch);
-        (had_provers || self.expects_proofs()) && !self.prunes_unattested && !is_injected(Flaw::UnattestedPruned)
+        (had_provers || self.expects_proofs()) && !self.prunes_unattested && !is_injected(InjectedBug::UnattestedPruned)
     }
 
     /// Returns whether the ledger has provers or an open proof gap. An open gap counts even without provers, because

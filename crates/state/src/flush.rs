@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
 use std::time::{Duration, Instant};
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::{Head, TransactionId};
 use seams::stages::Stage;
 use storage::{DetachedContent, KvChanges, SnapshotSource, WriteOptions, WrittenPart};
@@ -147,7 +147,7 @@ impl LedgerState {
                 flushed.read_fault = Some(fault.clone());
             }
         })?;
-        if is_injected(Flaw::FlushInTwoSteps) {
+        if is_injected(InjectedBug::FlushInTwoSteps) {
             self.kv.write(WriteOptions::default(), &|changes| tables::emit(&Overlay::default(), &core, changes))?;
         }
         let new_ids =

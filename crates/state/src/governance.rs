@@ -14,7 +14,7 @@
 //! settings.
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::change::DecodedChange;
 use ledger::entry::{Configuration, ConfigurationChange};
 use ledger::governance::{ChangeFault, GovernanceStatus, GovernedChange, GovernedSettings, SignedChange};
@@ -74,7 +74,7 @@ impl CoreRow {
     /// Whether the ledger was restored, and its governors have not approved that.
     pub(super) fn awaits_governors(&self) -> bool {
         self.governance.as_ref().is_some_and(|governance| governance.settings.incarnation != self.incarnation())
-            && !is_injected(Flaw::RestoreUnapproved)
+            && !is_injected(InjectedBug::RestoreUnapproved)
     }
 
     /// Returns the active settings and governance state. `voters` is used only on a ledger without governors, whose
@@ -129,7 +129,7 @@ impl CoreRow {
     /// or is not allowed.
     pub(super) fn accept_change(&self, change: &ConfigurationChange, source: ChangeSource) -> Option<AcceptedChange> {
         let decoded = DecodedChange::decode(self.configuration.protocol, change);
-        let governance = self.governance.as_ref().filter(|_| !is_injected(Flaw::UnsignedChangeApplied));
+        let governance = self.governance.as_ref().filter(|_| !is_injected(InjectedBug::UnsignedChangeApplied));
         let (mut next, mut keep_references_ms) = (self.configuration.clone(), self.keep_references_ms());
         let (mut is_private, mut prunes_unattested) = (self.is_private, self.prunes_unattested);
         let mut coverage = self.coverage_settings.clone();

@@ -4,7 +4,7 @@
 //! before it, so they remain valid until another entry is applied.
 
 use bytes::Bytes;
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::certificate::Certificate;
 use ledger::entry::{CertifiedBundle, LogEntry, LogPayload};
 use ledger::parallel::Serial;
@@ -46,7 +46,8 @@ impl LedgerState {
         let precomputed = lock(&self.precomputed).take();
         let mut memory = self.memory.try_write().ok().filter(|memory| !memory.core.awaits_governors())?;
         let is_valid = |it: &PrecomputedEntry| {
-            (it.entry == entry && it.position == memory.core.position) || is_injected(Flaw::StalePrecomputedEffects)
+            (it.entry == entry && it.position == memory.core.position)
+                || is_injected(InjectedBug::StalePrecomputedEffects)
         };
         let computed = if let Some(precomputed) = precomputed.filter(is_valid) {
             precomputed.computed?

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError, RwLock, RwLockReadGuard};
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use storage::{KvStore, Table};
 
 use self::journal::Journal;
@@ -64,7 +64,7 @@ impl KeyFilter {
     /// Opens the filter of a store, loading the shards that are saved in its journal.
     pub(super) fn open(kv: &dyn KvStore) -> Result<Self, StateFault> {
         let (journal, mut shards) = Journal::open(kv)?;
-        if kv.scan(Table::Transactions, &[], &[], 1)?.is_empty() || is_injected(Flaw::KeyFilterStartsEmpty) {
+        if kv.scan(Table::Transactions, &[], &[], 1)?.is_empty() || is_injected(InjectedBug::KeyFilterStartsEmpty) {
             shards = (0..SHARDS).map(|number| Some(Shard::build(number, &[], usize::MAX))).collect();
         }
         Ok(Self { shards: shards.into_iter().map(RwLock::new).collect(), journal: Mutex::new(journal) })

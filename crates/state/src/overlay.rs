@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLockReadGuard};
 
 use bytes::Bytes;
-use flaws::{Flaw, is_injected};
 use foldhash::{HashMap, HashMapExt};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::apply::BatchEffects;
 use ledger::effects::Refund;
 use ledger::governance::SignedChange;
@@ -27,7 +27,8 @@ use super::unspent::UnspentChange;
 use super::{BatchRecord, StateFault};
 
 /// Injected bugs that let a batch consume an output twice. Detecting them is left to the simulator's checks.
-const DOUBLE_SPEND_BUGS: [Flaw; 3] = [Flaw::StaleInputs, Flaw::ConflictsUnlinked, Flaw::NoDeduplication];
+const DOUBLE_SPEND_BUGS: [InjectedBug; 3] =
+    [InjectedBug::StaleInputs, InjectedBug::ConflictsUnlinked, InjectedBug::NoDeduplication];
 
 /// The changes since the last flush began, by table.
 #[derive(Debug, Default)]
@@ -186,7 +187,7 @@ impl Overlay {
             }
             let before = self.unspent.insert(output.id, UnspentChange::Created(Box::new(*output)));
             assert!(
-                !matches!(before, Some(UnspentChange::Created(_))) || is_injected(Flaw::NoDeduplication),
+                !matches!(before, Some(UnspentChange::Created(_))) || is_injected(InjectedBug::NoDeduplication),
                 "an output is created once"
             );
         }

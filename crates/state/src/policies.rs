@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::apply::PolicyView;
 use ledger::identifier::{canonical_bytes, tagged_hash};
 use ledger::policy::{PolicyRecord, PolicyState, RecoveryClock};
@@ -110,7 +110,7 @@ fn visit_rows<E: From<StateFault>>(
 /// Checks all stored rows against the core's summary, and returns their index.
 pub(super) fn load(scan: &ScanMeta<'_>, core: &CoreRow) -> Result<PolicyIndex, StateFault> {
     let mut index = PolicyIndex::default();
-    let Some(expected) = core.policies.filter(|_| !is_injected(Flaw::StoredPoliciesOverlooked)) else {
+    let Some(expected) = core.policies.filter(|_| !is_injected(InjectedBug::StoredPoliciesOverlooked)) else {
         return Ok(index);
     };
     let mut found = PolicySummary { clock: expected.clock, ..PolicySummary::default() };

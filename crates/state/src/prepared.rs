@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flaws::{Flaw, is_injected};
 use foldhash::{HashMap, HashSet};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::apply::DecodedBundle;
 use ledger::entry::{Configuration, LogEntry, LogPayload};
 use ledger::parallel::Parallel;
@@ -102,12 +102,12 @@ impl LedgerState {
         let computed = self.apply_view(|view| {
             let memory = view.memory;
             let is_outdated =
-                configuration != memory.core.configuration && !is_injected(Flaw::PreparedUnderOldValidators);
+                configuration != memory.core.configuration && !is_injected(InjectedBug::PreparedUnderOldValidators);
             if is_outdated || memory.core.awaits_governors() {
                 return Ok(None);
             }
             let is_fresh =
-                Arc::ptr_eq(&prefetched.generation, &memory.generation) || is_injected(Flaw::StalePrefetchUsed);
+                Arc::ptr_eq(&prefetched.generation, &memory.generation) || is_injected(InjectedBug::StalePrefetchUsed);
             // Warm the CPU cache: in a tight loop, the cache misses of these lookups overlap.
             std::hint::black_box(prefetched.inputs.iter().filter_map(|id| view.recent_output_position(id)?).max());
             let view =

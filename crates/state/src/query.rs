@@ -11,8 +11,8 @@ use std::any::Any;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use flaws::{Flaw, is_injected};
 use foldhash::HashMap;
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::Sequence;
 use storage::{KvStore, Table};
 
@@ -60,7 +60,7 @@ impl QueryReads {
         let is_same = before.is_some_and(|(generation, was_stored)| {
             Arc::ptr_eq(&generation, &memory.generation) && was_stored == is_stored
         });
-        if !is_same && !is_injected(Flaw::QueryIgnoresFlush) {
+        if !is_same && !is_injected(InjectedBug::QueryIgnoresFlush) {
             self.results.clear();
         }
         self.is_last_round = round >= ROUNDS_MAX;

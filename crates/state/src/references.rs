@@ -4,7 +4,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::effects::Refund;
 use ledger::history::Mark;
 use ledger::reference_retention::{ForgottenReferences, ReferenceStatus};
@@ -138,7 +138,7 @@ impl View<'_> {
     /// Returns the point in history from which references are retained. This does not depend on the rows that this node
     /// still has on disk.
     pub(super) fn references_retained_from(&self) -> Mark {
-        if is_injected(Flaw::ReferenceForgottenWithHistory) {
+        if is_injected(InjectedBug::ReferencePrunedWithHistory) {
             return self.history_start();
         }
         self.memory.core.references_retained_from()

@@ -11,7 +11,7 @@ use std::fmt;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::identifier::append_canonical_bytes;
 use ledger::protocol::Protocol;
 use seams::{Entropy, next_u64};
@@ -101,10 +101,11 @@ impl DiskRecord {
         let NodeStart { number, nonce } = self.start;
         let mut starts = disk.earlier_starts.iter().chain([&disk.start]);
         let is_other = starts.any(|start| start.number == number && start.nonce != nonce);
-        if (is_other || disk.start.number < number) && !is_injected(Flaw::StartsUnchecked) {
+        if (is_other || disk.start.number < number) && !is_injected(InjectedBug::StartsUnchecked) {
             return Err(StaleDisk::MissedStart(number));
         }
-        if disk.start.number > number && disk.log_end < self.log_end && !is_injected(Flaw::AcknowledgedUnchecked) {
+        if disk.start.number > number && disk.log_end < self.log_end && !is_injected(InjectedBug::AcknowledgedUnchecked)
+        {
             return Err(StaleDisk::LostEntries { held: disk.log_end, acknowledged: self.log_end });
         }
         Ok(())
@@ -158,7 +159,7 @@ impl Registry {
         let record = self.disks.entry(node).or_insert(DiskRecord { start: disk.start, log_end });
         if record.check(disk).is_ok() {
             assert!(
-                disk.start.number >= record.start.number || is_injected(Flaw::StartsUnchecked),
+                disk.start.number >= record.start.number || is_injected(InjectedBug::StartsUnchecked),
                 "a record never returns to an earlier start"
             );
             *record = DiskRecord { start: disk.start, log_end: log_end.max(record.log_end) };
@@ -196,7 +197,7 @@ impl LedgerState {
             // a restored ledger uses a new backup repository, so nothing is archived yet
             coverage.archived_batch = 0;
         }
-        if memory.core.configuration.protocol >= Protocol::REGISTRY && !is_injected(Flaw::IncarnationKept) {
+        if memory.core.configuration.protocol >= Protocol::REGISTRY && !is_injected(InjectedBug::IncarnationReused) {
             memory.core.registry = Some(Registry::new(incarnation, memory.core.commitments.head().batch));
         }
         drop(memory);

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::identifier::append_canonical_bytes;
 use ledger::policy::PolicyChange;
 use ledger::protocol::Protocol;
@@ -109,7 +109,7 @@ impl LedgerState {
     /// Closes a restored state, and blocks the party of each of these changes until that change has committed again. The hold is
     /// stored by [`Self::reincarnate`].
     pub fn begin_hold<'a>(&self, lost_changes: impl IntoIterator<Item = &'a PolicyChange>) -> Result<(), StateFault> {
-        if is_injected(Flaw::RestoreNotHeld) {
+        if is_injected(InjectedBug::RestoreNotHeld) {
             return Ok(());
         }
         // extend an existing hold, because a backup of a held cluster is still missing the changes that the earlier

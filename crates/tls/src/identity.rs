@@ -131,7 +131,11 @@ impl Identity {
         let contents = match FileContents::read(&self.0.files) {
             Ok(contents) => contents,
             Err(fault) => {
-                return self.record_reload_failure(&mut last_check, ReloadFailure::Unreadable(fault.to_string()), fault);
+                return self.record_reload_failure(
+                    &mut last_check,
+                    ReloadFailure::Unreadable(fault.to_string()),
+                    fault,
+                );
             }
         };
         if contents == last_check.active_contents {

@@ -1,7 +1,7 @@
 //! Settles a file of trades, and reports on each of its lines.
 //!
 //! ```text
-//! bytes ─► spool ─► review ─► lines ─► plan (names, amounts) ─► repeats ─► instructions, side by side ─► reports ─► answer
+//! bytes ─► spool ─► review ─► lines ─► plan (names, amounts) ─► repeats ─► instructions, concurrently ─► reports ─► response
 //! ```
 //! Invariants:
 //! 1. Nothing is carried out before the whole file has arrived and was reviewed.

@@ -5,7 +5,7 @@
 //! ```text
 //! caller ─► instruction (names, amounts) ─► once for each reference ─► strategy ─► outbox ─► ledger
 //!   ▲                                                                                          │
-//!   └───────────────── answers, lists, events ◄─ journal ◄─ follower ◄─ the ledger's events ◄──┘
+//!   └───────────────── results, lists, events ◄─ journal ◄─ follower ◄─ the ledger's events ◄──┘
 //! ```
 //! Invariants:
 //! 1. A party's reference settles at most once. The ledger enforces that while it retains the reference, and the

@@ -2,7 +2,7 @@
 //! format. Also writes statements.
 //!
 //! ```text
-//! bytes ─► review: encoding, layout, conventions ─► questions, or a FileReview ─► lines ─► (the caller settles) ─► answer
+//! bytes ─► review: encoding, layout, conventions ─► questions, or a FileReview ─► lines ─► (the caller settles) ─► response
 //! ```
 //! Invariants:
 //! 1. No line is returned before the whole file has been read once. A corrupt or ambiguous file yields no lines.

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 
 use crate::identifier::Party;
 use crate::policy::{AuthorizationFault, ChangeRefusal, PolicyRecord, PolicyState, RecoveryClock, SignedPolicyChange};
@@ -91,7 +91,7 @@ pub(super) fn check_signers(
     let mut authorizations = received.authorizations();
     for party in &received.transaction().body.signers {
         let state = view.policy(party)?;
-        if state.is_none() && is_injected(Flaw::SignerCheckEndsEarly) {
+        if state.is_none() && is_injected(InjectedBug::SignerCheckEndsEarly) {
             break;
         }
         let verdict = match (authorizations.next(), state) {
@@ -128,7 +128,7 @@ impl<'a> BatchPolicies<'a> {
     ) -> Result<Option<PolicyRefusal>, ViewFault> {
         let is_outdated =
             received.transaction().body.signers.iter().any(|party| self.changed_states.contains_key(party));
-        if is_outdated && !is_injected(Flaw::RotationWaitsForNextBatch) {
+        if is_outdated && !is_injected(InjectedBug::RotationWaitsForNextBatch) {
             check_signers(self, received)
         } else {
             Ok(earlier_refusal.cloned())

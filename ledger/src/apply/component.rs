@@ -1,7 +1,7 @@
 //! Partitions a batch into components that can be resolved in parallel. Transactions belong to the same component if
 //! they share an output that the batch creates or consumes.
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 
 use super::decode::DecodedMember;
 use crate::bundle::BundleLayout;
@@ -18,7 +18,7 @@ use crate::transaction::Intent;
 /// A transaction that turns out to be a duplicate may link more than is needed, which changes no outcome.
 pub(super) fn conflict_components(members: &[Option<Box<DecodedMember>>], layout: &BundleLayout) -> Vec<Vec<usize>> {
     let submissions = layout.submissions();
-    if is_injected(Flaw::ConflictsUnlinked) {
+    if is_injected(InjectedBug::ConflictsUnlinked) {
         return (0..submissions.len()).map(|index| vec![index]).collect();
     }
     if members.iter().flatten().any(|member| matches!(member.received.transaction().body.intent, Intent::Command(_))) {

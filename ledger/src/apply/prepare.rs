@@ -1,6 +1,6 @@
 //! The first stateful steps of applying a bundle: look everything up, and assign log positions.
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 
 use crate::bundle::Submission;
 use crate::contract::Contract;
@@ -83,7 +83,7 @@ fn prepare_member<'a>(
 ) -> Result<PreparedMember<'a>, ViewFault> {
     let may_have_outcome = view.may_have_outcome(&received.id(), received.transaction().body.valid_until);
     let prior_outcome = if may_have_outcome { view.outcome(&received.id())? } else { None };
-    let prior_outcome = prior_outcome.filter(|_| !is_injected(Flaw::NoDeduplication));
+    let prior_outcome = prior_outcome.filter(|_| !is_injected(InjectedBug::NoDeduplication));
     let refusal = check_signers(policies, received)?.map(Box::new);
     if prior_outcome.is_some() {
         return Ok(PreparedMember {

@@ -6,7 +6,7 @@ mod holdings;
 
 pub(super) use command::outputs as command_outputs;
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 
 use crate::contract::Contract;
 use crate::effects::index_to_u16;
@@ -89,7 +89,7 @@ pub(super) fn resolve_component(
                 let outcomes = resolver.resolve_submission(&submission)?;
                 let committed = outcomes.iter().filter(|(_, resolved)| resolved.outcome.is_committed()).count();
                 assert!(
-                    committed == 0 || committed == submission.len() || is_injected(Flaw::HalfAGroup),
+                    committed == 0 || committed == submission.len() || is_injected(InjectedBug::GroupPartlyApplied),
                     "a group commits as a whole or not at all"
                 );
                 resolved.extend(outcomes);
@@ -148,7 +148,7 @@ impl Resolver<'_> {
             match self.resolve_transaction(sequenced, prepared) {
                 Ok(outcome) => resolved.push((*index, outcome)),
                 Err(ResolveError::Fault(fault)) => return Err(fault),
-                Err(ResolveError::Rejected(reason)) if is_injected(Flaw::HalfAGroup) => {
+                Err(ResolveError::Rejected(reason)) if is_injected(InjectedBug::GroupPartlyApplied) => {
                     resolved.extend(reject_submission(submission, member, reason).into_iter().skip(member));
                     return Ok(resolved);
                 }
@@ -213,8 +213,8 @@ impl Resolver<'_> {
 
     fn check_times(&self, prepared: &PreparedMember<'_>) -> Result<(), Rejection> {
         let mut log_time = self.context.log_time;
-        if is_injected(Flaw::ExpiryByLocalClock) {
-            log_time = LogTime::from_unix_millis(flaws::local_clock(log_time.unix_millis()));
+        if is_injected(InjectedBug::ExpiryByLocalClock) {
+            log_time = LogTime::from_unix_millis(injected_bugs::local_clock(log_time.unix_millis()));
         }
         let valid_until = prepared.body().valid_until;
         if log_time >= valid_until {
@@ -282,7 +282,7 @@ impl Resolver<'_> {
                     // The injected bug leaves allocations unspent. It is compiled out without the `injected-bugs`
                     // feature.
                     let stays_unspent =
-                        is_injected(Flaw::AllocationStays) && matches!(input.contract, Contract::Allocation(_));
+                        is_injected(InjectedBug::AllocationStays) && matches!(input.contract, Contract::Allocation(_));
                     if !stays_unspent {
                         self.consume(&output, prepared.id());
                         consumed.push(output);
@@ -319,7 +319,7 @@ impl Resolver<'_> {
     }
 
     fn state_of(&self, (id, origin): &(OutputId, Origin), before: Option<Place>) -> Result<OutputState, ViewFault> {
-        let changes = self.changes.get(id).filter(|_| before.is_none() || !is_injected(Flaw::StaleInputs));
+        let changes = self.changes.get(id).filter(|_| before.is_none() || !is_injected(InjectedBug::StaleInputs));
         match (changes, before) {
             (Some(OutputChange::Unspent(location)), _) => Ok(OutputState::Unspent(*location)),
             (Some(OutputChange::SpentBy(winner)), _) => Ok(OutputState::SpentBy(*winner)),
@@ -334,7 +334,7 @@ impl Resolver<'_> {
     fn consume(&mut self, output: &LiveOutput, spender: TransactionId) {
         let before = self.changes.insert(output.id, OutputChange::SpentBy(spender));
         assert!(
-            !matches!(before, Some(OutputChange::SpentBy(_))) || is_injected(Flaw::StaleInputs),
+            !matches!(before, Some(OutputChange::SpentBy(_))) || is_injected(InjectedBug::StaleInputs),
             "an output is consumed once"
         );
         if let Some(holdings) = &mut self.holdings {
@@ -376,7 +376,9 @@ fn check_terms(claimed_keys: &IdMap<UniqueKey, TransactionId>, prepared: &Prepar
     let in_batch = |terms: &TermsId| Some((*terms, *claimed_keys.get(terms)?));
     let terms_ids = prepared.effects.proposed.iter().chain(&prepared.effects.settled);
     match terms_ids.filter_map(in_batch).chain(prepared.earlier_settlement).min() {
-        Some((terms, winner)) if !is_injected(Flaw::TermsSettleAgain) => Err(Rejection::TermsSettled { terms, winner }),
+        Some((terms, winner)) if !is_injected(InjectedBug::TermsSettleAgain) => {
+            Err(Rejection::TermsSettled { terms, winner })
+        }
         Some(_) | None => Ok(()),
     }
 }
@@ -385,7 +387,7 @@ fn check_terms(claimed_keys: &IdMap<UniqueKey, TransactionId>, prepared: &Prepar
 fn check_notes(claimed_keys: &IdMap<UniqueKey, TransactionId>, prepared: &PreparedMember<'_>) -> Result<(), Rejection> {
     let keys = || prepared.effects.noted.iter().map(NoteId::index_key);
     let in_batch = keys().filter_map(|key| Some((key, *claimed_keys.get(&key)?)));
-    let before = prepared.repeated_note.filter(|_| !is_injected(Flaw::ReferenceUsedAgain));
+    let before = prepared.repeated_note.filter(|_| !is_injected(InjectedBug::ReferenceUsedAgain));
     let Some((repeated, winner)) = in_batch.chain(before).min() else { return Ok(()) };
     let note = keys().position(|key| key == repeated).unwrap_or_default();
     Err(Rejection::NoteRepeated { note: index_to_u16(note), winner })

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 
 use super::balance::{AssetBalance, MinorUnits};
 use super::movement::{PartyEffect, PartyMovement};
@@ -187,7 +187,7 @@ impl TransactionEffect<'_> {
                     .extend(Change::from_movement(party, &movement));
             }
         }
-        for (asset, changes) in unexplained.into_iter().filter(|_| !is_injected(Flaw::ChangeWithoutEvent)) {
+        for (asset, changes) in unexplained.into_iter().filter(|_| !is_injected(InjectedBug::ChangeWithoutEvent)) {
             let unattributed = || {
                 let by_party = changes.chunk_by(|one, next| one.party == next.party);
                 by_party.map(|party_items| (EventSource::Other, EventKind::Paid, None, party_items.to_vec())).collect()

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 
 use super::{GovernanceStatus, GovernedSettings, Quorum};
 use crate::head::Head;
@@ -204,7 +204,7 @@ impl GovernedChange {
             Err(ChangeFault::Protocol(status.settings.protocol))
         } else if self.after.incarnation != status.incarnation {
             Err(ChangeFault::OtherIncarnation)
-        } else if self.epoch != epoch && !is_injected(Flaw::ChangeOfAnyEpoch) {
+        } else if self.epoch != epoch && !is_injected(InjectedBug::ChangeOfAnyEpoch) {
             Err(ChangeFault::OtherEpoch { found: self.epoch, current: epoch })
         } else if self.before != status.settings {
             Err(ChangeFault::OtherSettings)
@@ -255,7 +255,8 @@ impl SignedChange {
         }
         let shortfall = |Quorum { required, keys }: &Quorum| {
             let found = self.signatures.keys().filter(|signer| keys.contains(signer)).count();
-            let is_enough = found >= usize::from(*required) || (found > 0 && is_injected(Flaw::OneGovernorSuffices));
+            let is_enough =
+                found >= usize::from(*required) || (found > 0 && is_injected(InjectedBug::OneGovernorSuffices));
             (!is_enough).then_some((found, *required))
         };
         if let Some((found, required)) = shortfall(&before.governors) {

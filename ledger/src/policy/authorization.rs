@@ -1,7 +1,7 @@
 //! A signer's approval of a transaction, and the rule that compares it with the signer's policy.
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 
 use super::key::{KeyClaim, KeySignatures, PublicKey};
 use super::rules::{Policy, PolicyId};
@@ -62,7 +62,7 @@ impl Authorization {
     pub fn check(&self, current: Option<(&PolicyId, &Policy)>) -> Result<(), AuthorizationFault> {
         let (id, signatures, (current, policy)) = match (self, current) {
             (Self::FoundingKey(_), None) => return Ok(()),
-            (Self::FoundingKey(_), Some(_)) if is_injected(Flaw::FoundingKeyNotRetired) => return Ok(()),
+            (Self::FoundingKey(_), Some(_)) if is_injected(InjectedBug::FoundingKeyNotRetired) => return Ok(()),
             (Self::FoundingKey(_), Some(_)) => return Err(AuthorizationFault::Retired),
             (Self::Policy { .. }, None) => return Err(AuthorizationFault::UnknownPolicy),
             (Self::Policy { id, signatures }, Some(current)) => (id, signatures, current),
@@ -71,10 +71,14 @@ impl Authorization {
             return Err(AuthorizationFault::UnknownPolicy);
         }
         if id != current {
-            return if is_injected(Flaw::RetiredPolicyAccepted) { Ok(()) } else { Err(AuthorizationFault::Retired) };
+            return if is_injected(InjectedBug::RetiredPolicyAccepted) {
+                Ok(())
+            } else {
+                Err(AuthorizationFault::Retired)
+            };
         }
         if let Some(key) = signatures.keys().find(|key| !policy.spend.keys.contains(key)) {
-            return if is_injected(Flaw::ForeignKeysAccepted) {
+            return if is_injected(InjectedBug::ForeignKeysAccepted) {
                 Ok(())
             } else {
                 Err(AuthorizationFault::ForeignKey(*key))

@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use borsh::BorshDeserialize;
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 
 use super::key::{KeyClaim, PublicKey};
 use super::rules::PolicyId;
@@ -77,7 +77,7 @@ impl ReadCredential {
     #[must_use]
     pub fn is_current(&self, state: Option<&PolicyState>) -> bool {
         match (&self.policy_key, state) {
-            _ if is_injected(Flaw::RetiredCredentialAccepted) => true,
+            _ if is_injected(InjectedBug::RetiredCredentialAccepted) => true,
             (Some((id, key)), Some(state)) => *id == state.id && state.policy.may_read(key),
             (None, None) => true,
             (Some(_), None) | (None, Some(_)) => false,

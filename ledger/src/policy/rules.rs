@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 
 use super::key::{KeySignatures, PublicKey};
 use crate::identifier::{Hash, Party, tagged_hash_of};
@@ -33,7 +33,7 @@ impl Quorum {
     #[must_use]
     pub fn missing_signature_count(&self, signatures: &KeySignatures) -> usize {
         let signed = self.keys.iter().filter(|key| signatures.contains_key(key)).count();
-        if signed > 0 && is_injected(Flaw::ShortQuorumAccepted) {
+        if signed > 0 && is_injected(InjectedBug::ShortQuorumAccepted) {
             return 0;
         }
         usize::from(self.threshold).saturating_sub(signed)
@@ -167,7 +167,8 @@ impl Policy {
             if keys.len() > KEYS_MAX {
                 return Err(PolicyFault::TooManyKeys(role));
             }
-            if !(1..=keys.len()).contains(&usize::from(*threshold)) && !is_injected(Flaw::UnreachableThresholdAccepted)
+            if !(1..=keys.len()).contains(&usize::from(*threshold))
+                && !is_injected(InjectedBug::UnreachableThresholdAccepted)
             {
                 return Err(PolicyFault::Threshold { role, threshold: *threshold, keys: keys.len() });
             }

@@ -1,7 +1,7 @@
 //! A party's replicated policy state, and its transitions under policy changes.
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 
 use super::change::{PolicyAction, SignedPolicyChange};
 use super::key::PublicKey;
@@ -26,7 +26,8 @@ impl RecoveryClock {
     #[must_use]
     pub fn advanced_to(self, log_time: LogTime) -> Self {
         let gap_ms = log_time.unix_millis().saturating_sub(self.log_time.unix_millis());
-        let counted_ms = if is_injected(Flaw::LeapCompletesRecovery) { gap_ms } else { gap_ms.min(Self::GAP_MS_MAX) };
+        let counted_ms =
+            if is_injected(InjectedBug::LeapCompletesRecovery) { gap_ms } else { gap_ms.min(Self::GAP_MS_MAX) };
         Self { elapsed_ms: self.elapsed_ms.saturating_add(counted_ms), log_time: log_time.max(self.log_time) }
     }
 }
@@ -139,7 +140,7 @@ impl PolicyState {
         clock: RecoveryClock,
     ) -> Result<Self, ChangeRefusal> {
         let (change, current_id) = (&signed.change, current.map(|state| state.id));
-        if change.previous != current_id && !is_injected(Flaw::PolicyChangeReplayed) {
+        if change.previous != current_id && !is_injected(InjectedBug::PolicyChangeReplayed) {
             return Err(ChangeRefusal::OtherPolicy);
         }
         let revision = current.map_or(1, |state| state.revision.saturating_add(1));
@@ -159,13 +160,13 @@ impl PolicyState {
             PolicyAction::Set(policy) => {
                 let founding = Policy::single(change.party.into());
                 let old = current.map_or(&founding, |state| &state.policy);
-                let quorum = if is_injected(Flaw::SpendKeysChangePolicy) { &old.spend } else { &old.admin };
+                let quorum = if is_injected(InjectedBug::SpendKeysChangePolicy) { &old.spend } else { &old.admin };
                 check_signers(signed, old, "admin", quorum).map(|()| activate(policy))
             }
             PolicyAction::StartRecovery { attempt, policy } => {
                 let state = current.ok_or(ChangeRefusal::NoRecoveryKeys)?;
                 let recovery = state.policy.recovery.as_ref().ok_or(ChangeRefusal::NoRecoveryKeys)?;
-                if state.attempts.checked_add(1) != Some(*attempt) && !is_injected(Flaw::RecoveryReplayed) {
+                if state.attempts.checked_add(1) != Some(*attempt) && !is_injected(InjectedBug::RecoveryReplayed) {
                     return Err(ChangeRefusal::OtherAttempt);
                 }
                 check_signers(signed, &state.policy, "recovery", &recovery.quorum)?;
@@ -178,7 +179,7 @@ impl PolicyState {
                 check_signers(signed, &state.policy, "admin", &state.policy.admin)?;
                 Ok(Self {
                     revision,
-                    pending: is_injected(Flaw::VetoIgnored).then(|| recovery.clone()),
+                    pending: is_injected(InjectedBug::VetoIgnored).then(|| recovery.clone()),
                     ..state.clone()
                 })
             }
@@ -188,7 +189,7 @@ impl PolicyState {
                     return Err(ChangeRefusal::ForeignKey(*key));
                 }
                 let remaining_ms = recovery.due_ms.saturating_sub(clock.elapsed_ms);
-                if remaining_ms > 0 && !is_injected(Flaw::RecoveryDelayIgnored) {
+                if remaining_ms > 0 && !is_injected(InjectedBug::RecoveryDelayIgnored) {
                     return Err(ChangeRefusal::TooEarly { remaining_ms });
                 }
                 Ok(activate(&recovery.policy))
@@ -215,7 +216,7 @@ fn check_signers(
         return Err(ChangeRefusal::ForeignKey(*key));
     }
     require(role, quorum)?;
-    let Some(new) = new.filter(|_| !is_injected(Flaw::KeyPossessionUnchecked)) else { return Ok(()) };
+    let Some(new) = new.filter(|_| !is_injected(InjectedBug::KeyPossessionUnchecked)) else { return Ok(()) };
     if let Some(key) = new_keys.difference(&old_keys).find(|key| !signatures.contains_key(key)) {
         return Err(ChangeRefusal::UnprovedKey(*key));
     }

@@ -295,13 +295,13 @@ fn no_certificate_survives_a_change_of_the_validators() {
 }
 
 /// Checks that the validator change test detects the injected bug `OldEpochAccepted`.
-#[cfg(feature = "planted")]
+#[cfg(feature = "injected-bugs")]
 #[test]
 fn injected_bugs_are_detected() {
-    let bug = flaws::Flaw::OldEpochAccepted;
-    flaws::plant(Some(bug));
+    let bug = injected_bugs::InjectedBug::OldEpochAccepted;
+    injected_bugs::inject(Some(bug));
     let survived = changes_that_old_certificates_survive();
-    flaws::plant(None);
+    injected_bugs::inject(None);
     let first = survived.first().expect("it is found: only the validators in force admit");
     let by = "authority (only the validators in force admit)";
     println!(

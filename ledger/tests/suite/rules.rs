@@ -7,8 +7,8 @@ use ledger::rejection::CATALOGUE;
 use crate::scenario::RuleTable;
 
 const TABLES: [(&str, &str); 3] = [
-    ("order_free.txt", include_str!("rules/order_free.txt")),
-    ("order_bound.txt", include_str!("rules/order_bound.txt")),
+    ("stateless.txt", include_str!("rules/stateless.txt")),
+    ("stateful.txt", include_str!("rules/stateful.txt")),
     ("precedence.txt", include_str!("rules/precedence.txt")),
 ];
 

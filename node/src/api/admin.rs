@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::Party;
 use ledger::certificate::ValidatorSet;
 use ledger::entry::{ConfigurationChange, KEEP_HISTORY_MS_MIN};
@@ -317,7 +317,7 @@ async fn apply_change(api: &Api, replica: &Replica, change: &MemberChange) -> Re
 /// accepted and a note for the operator is returned.
 async fn check_history(api: &Api, replica: &Replica, change: &MemberChange) -> Result<&'static str, MemberFault> {
     let MemberChange::AddLearner { node, address } = change else { return Ok("") };
-    if replica.sequencer().status().members.address(*node).is_some() || is_injected(Flaw::JoinUnchecked) {
+    if replica.sequencer().status().members.address(*node).is_some() || is_injected(InjectedBug::JoinUnchecked) {
         return Ok("");
     }
     refuse_reused_id(replica, *node)?;

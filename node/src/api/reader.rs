@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::Party;
 use ledger::policy::{KeyClaim, ReadCredential};
 use ledger::read_credential::PassFault;
@@ -181,7 +181,7 @@ impl Api {
 
     async fn verify_signatures(&self, credentials: &[ReadCredential]) -> Result<(), Problem> {
         let unverified = self.0.credentials.unverified(credentials);
-        if unverified.is_empty() || is_injected(Flaw::PassUnverified) {
+        if unverified.is_empty() || is_injected(InjectedBug::ReadCredentialUnverified) {
             return Ok(());
         }
         let verify = move || KeyClaim::all_valid(unverified.iter().map(ReadCredential::claim)).then_some(unverified);

@@ -12,8 +12,8 @@ use std::ops::RangeInclusive;
 use std::pin::pin;
 use std::time::Duration;
 
-use flaws::{Flaw, is_injected};
 use futures::StreamExt;
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::books::ChangeEvent;
 use ledger::{Head, OutcomeRecord, Party, SettlementEvent};
 use proto::convert::{Consistency, Consumed, Proposal, Update};
@@ -215,7 +215,7 @@ impl Api {
         if is_private && permitted.needs_open_ledger {
             return Err(stream_ended(next, "the ledger has become private"));
         }
-        if is_injected(Flaw::StreamOutlivesRotation) {
+        if is_injected(InjectedBug::StreamOutlivesRotation) {
             return Ok(());
         }
         self.check_policies(reader).await?.map_or(Ok(()), |unusable| Err(stream_ended(next, &unusable.to_string())))
@@ -269,7 +269,7 @@ fn select(permitted: &PermittedFilter, decoded: &DecodedBatch) -> Option<Filtere
 /// Returns a batch's outcome records. A party-scoped subscriber gets only the records whose audience includes a watched
 /// party.
 fn visible_records(permitted: &PermittedFilter, decoded: &DecodedBatch) -> Vec<OutcomeRecord> {
-    if !permitted.is_party_scoped || is_injected(Flaw::OthersRecordsShown) {
+    if !permitted.is_party_scoped || is_injected(InjectedBug::OthersRecordsShown) {
         return decoded.record.records.clone();
     }
     let with_audiences = decoded.record.records.iter().zip(decoded.audiences.get().into_iter().flatten());

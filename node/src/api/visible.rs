@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use checker::Attestation;
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::effects::Refund;
 use ledger::governance::SignedChange;
 use ledger::policy::{PolicyRecord, PolicyStatement};
@@ -223,7 +223,7 @@ impl VisibleLedger<'_> {
             settled_by: self.state.settled_by(terms).map_err(faults::from_state_fault)?,
             refund: self.state.refund(terms).map_err(faults::from_state_fault)?,
         };
-        if matches!(visibility, Visibility::Everything) || is_injected(Flaw::OthersTermsShown) {
+        if matches!(visibility, Visibility::Everything) || is_injected(InjectedBug::OthersTermsShown) {
             return Ok(found);
         }
         if let Some(open) = &found.open {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use seams::CallError;
 use sequencer::{Members, NodeId};
 use tokio::time::Instant;
@@ -108,7 +108,7 @@ impl Links {
     pub(super) fn route(&self, to: NodeId) -> Route {
         let Some(Link { reachable_members: Err(cause), .. }) = self.0.get(&to) else { return Route::Direct };
         // a relay must not bypass the checks of a member that refuses this node
-        let may_relay = !matches!(cause, CallError::Refused { .. }) && !is_injected(Flaw::NoRelayToLeader);
+        let may_relay = !matches!(cause, CallError::Refused { .. }) && !is_injected(InjectedBug::NoRelayToLeader);
         let relays = self.0.iter().filter(|(_, link)| link.can_reach(to));
         match relays.min_by_key(|(_, link)| (link.relay_failed_at, link.round_trip)).filter(|_| may_relay) {
             Some((relay, _)) => Route::Relayed { relay: *relay, cause: cause.clone() },
@@ -138,7 +138,7 @@ impl Links {
             .0
             .get(&to)?
             .write_lost_at
-            .filter(|at| at.elapsed() < DETOUR_TIME && !is_injected(Flaw::NoRelayToLeader))?;
+            .filter(|at| at.elapsed() < DETOUR_TIME && !is_injected(InjectedBug::NoRelayToLeader))?;
         let relays = self.0.iter().filter(|(_, link)| link.can_reach(to) && link.relay_failed_at < Some(lost));
         relays.min_by_key(|(_, link)| (link.relay_failed_at, link.round_trip)).map(|(relay, _)| *relay)
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::apply::{MemberResult, PolicyRefusal};
 use ledger::bundle::{self, BundleBuilder, BundleLayout};
 use ledger::entry::CertifiedBundle;
@@ -462,7 +462,7 @@ impl BundleDecisions {
                 .take(pending.members.len())
                 .map(|decision| match decision {
                     Some(decision) => decision,
-                    None if is_injected(Flaw::UnknownIsRefused) => Decision::Rejected(Rejection::Malformed {}),
+                    None if is_injected(InjectedBug::UnknownIsRefused) => Decision::Rejected(Rejection::Malformed {}),
                     None => unknown_decision("no outcome before the deadline"),
                 })
                 .collect();

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flaws::{Flaw, is_injected};
 use futures::future::OptionFuture;
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::LogTime;
 use ledger::bundle::{self, BundleParts};
 use ledger::change::DecodedChange;
@@ -122,7 +122,8 @@ async fn propose_once(
     let GatewayDependencies { sequencer, deliveries, .. } = dependencies;
     let certificate =
         if let ForwardRequest::Bundle(certified) = &request { certified.certificates.first() } else { None };
-    let Some(bundle) = certificate.map(|it| it.attested.bundle).filter(|_| !is_injected(Flaw::BundleProposedAgain))
+    let Some(bundle) =
+        certificate.map(|it| it.attested.bundle).filter(|_| !is_injected(InjectedBug::BundleProposedAgain))
     else {
         return propose(dependencies, request, Instant::now() + time_limit).await;
     };

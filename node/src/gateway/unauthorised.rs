@@ -9,7 +9,7 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::apply::{MemberResult, PolicyRefusal};
 use ledger::bundle::BundleLayout;
 use ledger::policy::{Authorization, AuthorizationFault};
@@ -62,7 +62,7 @@ fn is_refusal_final(state: &LedgerState, members: &[RefusedMember<'_>]) -> Resul
         if *member.result != MemberResult::Rejected || state.transaction(&member.received.id())?.is_some() {
             return Ok(false);
         }
-        if is_injected(Flaw::UnauthorisedIsFinal) {
+        if is_injected(InjectedBug::UnauthorisedIsFinal) {
             continue;
         }
         if member.retired_signer() != Some(party)
@@ -106,7 +106,7 @@ impl RefusedMember<'_> {
     fn outcome_or_unknown(&self, state: &LedgerState) -> Result<Decision, StateFault> {
         let recorded = state.transaction(&self.received.id())?.filter(|(batch, position)| {
             !state.is_private()
-                || is_injected(Flaw::UnauthorisedDuplicateAnswered)
+                || is_injected(InjectedBug::UnauthorisedDuplicateDisclosed)
                 || batch.transaction_bytes(*position, state.limits()).as_deref() == Some(self.bytes)
         });
         let outcome = recorded.and_then(|(batch, position)| {

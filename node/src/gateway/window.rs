@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 
 use super::GatewayOptions;
 use super::linger::PAUSE_MIN;
@@ -38,7 +38,7 @@ pub(crate) struct Window {
 
 impl Window {
     pub(super) fn for_delay(delay: Duration, options: &GatewayOptions) -> Self {
-        if delay <= SAME_REGION_RTT_MAX || is_injected(Flaw::WindowIgnoresDelay) {
+        if delay <= SAME_REGION_RTT_MAX || is_injected(InjectedBug::WindowIgnoresDelay) {
             return Self::default();
         }
         let spacing = PAUSE_MIN.max(delay / SPACED_BUNDLES_MAX);

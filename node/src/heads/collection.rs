@@ -9,9 +9,9 @@ use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use flaws::{Flaw, is_injected};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
+use injected_bugs::{InjectedBug, is_injected};
 use seams::{BoxFuture, Method, Transport};
 use sequencer::{Members, NodeId};
 use tokio::time::{Instant, timeout_at};
@@ -73,7 +73,7 @@ impl<'a> SignatureCollection<'a> {
         let voters = &self.members.voters;
         let has_majority = self.signers.iter().filter(|node| voters.contains_key(node)).count() > voters.len() / 2
             && self.signers.len() > self.members.all().count() / 2;
-        if !has_majority || self.grace_end.is_some() || is_injected(Flaw::ReceiptWaitsForAll) {
+        if !has_majority || self.grace_end.is_some() || is_injected(InjectedBug::ReceiptWaitsForAll) {
             return;
         }
         let (round_trips, overdue) = (self.heads.round_trips.by_member(), self.lock_overdue_members());

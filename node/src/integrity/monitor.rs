@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use blake3::Hasher;
 use bytes::Bytes;
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use storage::{
     DataKind, DetachedContent, DetachedTables, FileEntry, KvChanges, KvStore, Manifest, RowExpiry, ScrubItem,
     SnapshotSink, SnapshotSource, StorageFault, Table, WriteOptions,
@@ -29,14 +29,14 @@ pub(super) struct MonitoredStore<T> {
 
 impl<T> MonitoredStore<T> {
     fn report_corruption<R>(&self, outcome: Result<R, StorageFault>) -> Result<R, StorageFault> {
-        if is_injected(Flaw::CorruptReadUnreported) {
+        if is_injected(InjectedBug::CorruptReadUnreported) {
             return outcome;
         }
         outcome.inspect_err(|fault| self.integrity.report_fault(DataKind::Tables, fault))
     }
 
     fn with_verification(&self, inner: Arc<dyn SnapshotSource>) -> Arc<dyn SnapshotSource> {
-        if is_injected(Flaw::SnapshotSentUnverified) {
+        if is_injected(InjectedBug::SnapshotSentUnverified) {
             return inner;
         }
         Arc::new(VerifyingSnapshot { inner, integrity: self.integrity.clone(), partial_hashes: Mutex::default() })

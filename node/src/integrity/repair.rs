@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flaws::{Flaw, is_injected};
 use futures::FutureExt;
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::Limits;
 use seams::{BoxFuture, CallError, Method, offload};
 use sequencer::{Applied, LogExtent, Members, align_log};
@@ -157,10 +157,10 @@ impl<'a> Repair<'a> {
         let integrity = &dependencies.integrity;
         integrity.offload(&*dependencies.compute, Integrity::save).await.map_err(StateFault::Storage)?;
         let cluster = integrity.stored_cluster().unwrap_or_else(|| AppliedCluster::genesis(&options.identity));
-        let applied_end = if is_injected(Flaw::RepairHidesRollback) { u64::MAX } else { 0 };
+        let applied_end = if is_injected(InjectedBug::RepairHidesRollback) { u64::MAX } else { 0 };
         let peers = dependencies.start_peers(options, watch::channel(Arc::new(cluster)).1, applied_end).await?;
         let log_begin = LogExtent::read(&*dependencies.log)?.begin;
-        let log_begin = if is_injected(Flaw::RepairFromStaleSource) { log_begin.min(1) } else { log_begin };
+        let log_begin = if is_injected(InjectedBug::RepairFromStaleSource) { log_begin.min(1) } else { log_begin };
         integrity.state().repair_peers = Some(peers.clone());
         let fetcher = Fetcher::new(options, peers.clone(), Arc::clone(&dependencies.compute));
         Ok(Self { options, dependencies, mode, peers, fetcher, log_begin })
@@ -311,7 +311,7 @@ pub(super) async fn locate_source_state(
     progress: &mut FetchProgress,
 ) -> Result<LocatedState, String> {
     let is_governed = (fetcher.is_ledger_governed() || survey.reports().any(|(_, report)| report.has_governors))
-        && !is_injected(Flaw::RepairFromOneMember);
+        && !is_injected(InjectedBug::RepairFromOneMember);
     // Only the leader can make all members export the same state. Without governors, a follower is preferred for its
     // spare capacity.
     let mut sources: Vec<_> = survey.sources(log_begin).collect();

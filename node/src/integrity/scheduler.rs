@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use seams::{Entropy, next_u64};
 use sequencer::NodeId;
 use tokio::time::{Instant, sleep};
@@ -58,7 +58,7 @@ pub(crate) async fn schedule_repairs(replica: Replica, entropy: Arc<dyn Entropy>
     };
     let others = quorum.healthy_voters.iter().filter(|node| **node != replica.id()).count();
     assert!(
-        others * 2 > quorum.voter_count || is_injected(Flaw::RepairIgnoresQuorum),
+        others * 2 > quorum.voter_count || is_injected(InjectedBug::RepairIgnoresQuorum),
         "a node that can still apply entries stops voting only while the others have a quorum"
     );
     integrity.0.pending_repair.send_modify(|due| *due = due.or(Some(RepairMode::Planned)));
@@ -113,7 +113,7 @@ impl SchedulingRound<'_> {
         let Some(purged) = self.replica.sequencer().status().purged else { return Ok(()) };
         let needed = if self.replica.state().governed_settings().is_some() { COSIGNERS_MIN } else { 1 };
         match survey.sources(purged + 1).count() {
-            sources if sources >= needed || is_injected(Flaw::RepairWithoutSource) => Ok(()),
+            sources if sources >= needed || is_injected(InjectedBug::RepairWithoutSource) => Ok(()),
             0 => Err(NO_SOURCE_MESSAGE.to_owned()),
             // succeeds with the right --accept-state, and otherwise names the hash to check
             _ => locate_source_state(self.replica.fetcher(), survey, purged + 1, &mut FetchProgress::default())
@@ -134,7 +134,7 @@ impl SchedulingRound<'_> {
         let healthy_voters: Vec<_> =
             voters.filter(|(_, report)| keeps_up(report) && condition(report)).map(|(node, _)| node).collect();
         if (healthy_voters.len() * 2 > members.voters.len() && members.committed && !members.changing)
-            || is_injected(Flaw::RepairIgnoresQuorum)
+            || is_injected(InjectedBug::RepairIgnoresQuorum)
         {
             return Ok(RemainingQuorum { healthy_voters, voter_count: members.voters.len() });
         }
@@ -146,6 +146,6 @@ impl SchedulingRound<'_> {
 
     /// Hands over leadership. Returns false if this node is still the leader.
     async fn transfer_leadership(&self, reason: HandoverReason) -> bool {
-        is_injected(Flaw::CorruptLeaderStays) || hand_over(self.replica, reason).await.is_ok()
+        is_injected(InjectedBug::CorruptLeaderStays) || hand_over(self.replica, reason).await.is_ok()
     }
 }

@@ -4,8 +4,8 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flaws::{Flaw, is_injected};
 use futures::FutureExt;
+use injected_bugs::{InjectedBug, is_injected};
 use seams::priority::Priority;
 use seams::{Compute, offload};
 use storage::{DataKind, KvStore, LogEngine, ScrubItem, StorageFault};
@@ -151,7 +151,7 @@ impl Scrubber {
             let began = Instant::now();
             let stepped = self.integrity.offload(&*self.compute, move |integrity| {
                 let step = Priority::Background.run(&mut item.step);
-                if let Some(fault) = step.as_ref().err().filter(|_| !is_injected(Flaw::ScrubFindingIgnored)) {
+                if let Some(fault) = step.as_ref().err().filter(|_| !is_injected(InjectedBug::ScrubFindingIgnored)) {
                     integrity.report_fault(item.kind, fault);
                 }
                 step.map(|step| (item, step))

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flaws::{Flaw, is_injected};
 use futures::future::join_all;
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::Party;
 use seams::{Address, Method, Transport};
 use sequencer::{NodeId, RaftRole};
@@ -124,7 +124,7 @@ impl Integrity {
     /// Applies a request to the lease, and returns its holder.
     pub(super) fn update_lease(&self, request: SurveyRequest) -> Option<NodeId> {
         let lease = &mut self.state().repair_lease;
-        lease.take_if(|(_, expiry)| Instant::now() >= *expiry || is_injected(Flaw::RepairsOverlap));
+        lease.take_if(|(_, expiry)| Instant::now() >= *expiry || is_injected(InjectedBug::RepairsOverlap));
         let is_free_for = |node| lease.is_none_or(|(holder, _)| holder == node);
         match request {
             SurveyRequest::Acquire(node) if is_free_for(node) => *lease = Some((node, Instant::now() + LEASE_DURATION)),

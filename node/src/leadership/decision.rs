@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use sequencer::NodeId;
 
 use crate::network::{shared_link_transfer_time, slowest_link_transfer_time};
@@ -123,7 +123,7 @@ pub(super) fn decide(observed: &LeaderObservations) -> LeaderAction {
             observed.stall_timeout
         };
         let is_stalled =
-            longest.time >= stall_timeout && observed.voter_count > 1 && !is_injected(Flaw::StalledLeaderStays);
+            longest.time >= stall_timeout && observed.voter_count > 1 && !is_injected(InjectedBug::StalledLeaderStays);
         let standstill = if observed.is_congested { Duration::ZERO } else { observed.since_last_commit };
         return if is_stalled {
             LeaderAction::RunTrial(plan_trial(longest, standstill, observed.stall_timeout))
@@ -131,7 +131,7 @@ pub(super) fn decide(observed: &LeaderObservations) -> LeaderAction {
             LeaderAction::KeepLeading
         };
     };
-    let is_unchecked = is_injected(Flaw::SharedFaultDeposesLeader);
+    let is_unchecked = is_injected(InjectedBug::SharedFaultDeposesLeader);
     let passed = |node: NodeId| trial.reachable_voter_count(node) * 2 > observed.voter_count || is_unchecked;
     let can_win = |node: &NodeId| observed.followers.get(node).is_none_or(|it| !it.needs_snapshot);
     let others = || trial.0.iter().filter(|(node, _)| **node != observed.leader && passed(**node) && can_win(node));

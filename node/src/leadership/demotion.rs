@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -33,7 +33,7 @@ impl Demotion {
     }
 
     pub(super) fn set(&self, replica: &Replica, plan: Option<TrialPlan>) {
-        let plan = plan.filter(|_| !is_injected(Flaw::FailedLeaderReturns));
+        let plan = plan.filter(|_| !is_injected(InjectedBug::FailedLeaderReturns));
         replica.sequencer().set_last_resort(plan.is_some());
         self.0.send_replace(plan);
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use sequencer::NodeId;
 use tokio::time::{Instant, timeout};
 
@@ -23,7 +23,7 @@ impl TransferHistory {
     pub(super) fn is_backing_off(&self, node: NodeId, initial: Duration) -> bool {
         let is_recent =
             |(count, at): &(u32, Instant)| at.elapsed() < initial * (1 << BACKOFF_DOUBLINGS_MAX.min(count - 1));
-        self.failures().get(&node).is_some_and(is_recent) && !is_injected(Flaw::TransferWithoutBackoff)
+        self.failures().get(&node).is_some_and(is_recent) && !is_injected(InjectedBug::TransferWithoutBackoff)
     }
 
     /// Records the outcome of each leadership transfer that this node starts or learns of. Never returns.

@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use flaws::{Flaw, is_injected};
 use futures::future::join_all;
+use injected_bugs::{InjectedBug, is_injected};
 use sequencer::{Backlog, NodeId, RaftRole, SnapshotProgress, Status};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -124,7 +124,7 @@ async fn sample(replica: &Replica, reports: &WaitReports, observations: &watch::
                 (clamp_to_term(report.disconnected_ms), status.replicated.get(node).copied().flatten());
             let snapshot = replica.sequencer().snapshot_progress(*node, stall_timeout(replica));
             let advanced_at = catch_ups.entry(*node).or_default().sample(&log, replicated, snapshot);
-            let is_unchecked = is_injected(Flaw::SharedFaultDeposesLeader);
+            let is_unchecked = is_injected(InjectedBug::SharedFaultDeposesLeader);
             let needs_snapshot = snapshot != SnapshotProgress::NotNeeded && !is_unchecked;
             let is_catching_up = advanced_at.is_some_and(|at| log.now < at + stall_timeout(replica)) && !is_unchecked;
             (

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use sequencer::{MemberFault, NodeId, RaftRole, Status};
 use tokio::time::{Instant, sleep};
 
@@ -75,7 +75,8 @@ impl Streaks {
             return None;
         }
         let committed = before.committed.map(|id| id.index);
-        let required = if is_injected(Flaw::PreferenceWithoutDelay) { 1 } else { CONSECUTIVE_CHECKS_MIN << doublings };
+        let required =
+            if is_injected(InjectedBug::PreferenceWithoutDelay) { 1 } else { CONSECUTIVE_CHECKS_MIN << doublings };
         for &node in replica.preferred_leaders().iter().take_while(|node| **node != now.id) {
             if self.voters.entry(node).or_default().check(replica, node, committed).await >= required {
                 if passes_trial(replica, node).await {
@@ -94,7 +95,7 @@ impl Streaks {
 /// Whether `node` can exchange data with a majority. Accepting an offer does not prove this, because offers are small
 /// and a restart clears a node's demotion. A voter of release 0.4.0 reports no result, and is accepted.
 async fn passes_trial(replica: &Replica, node: NodeId) -> bool {
-    if is_injected(Flaw::FailedLeaderReturns) {
+    if is_injected(InjectedBug::FailedLeaderReturns) {
         return true;
     }
     let results = trial::run(replica, TrialPlan { bytes: TRIAL_BYTES, time_limit: stall_timeout(replica) }).await;

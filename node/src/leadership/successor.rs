@@ -6,9 +6,9 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flaws::{Flaw, is_injected};
 use futures::StreamExt;
 use futures::stream::FuturesOrdered;
+use injected_bugs::{InjectedBug, is_injected};
 use seams::{CallError, Method, Transport};
 use sequencer::{NodeId, RaftRole};
 use tokio::time::{Instant, timeout_at};
@@ -76,7 +76,7 @@ pub(super) async fn choose(replica: &Replica, reason: HandoverReason) -> Option<
 
 /// Checks whether a voter could take over without delay.
 pub(super) async fn assess_fitness(replica: &Replica, node: NodeId, reason: HandoverReason) -> Fitness {
-    if is_injected(Flaw::SuccessorUnchecked) {
+    if is_injected(InjectedBug::SuccessorUnchecked) {
         return Fitness::Healthy { applied: u64::MAX };
     }
     let backoff = if matches!(reason, HandoverReason::Preference(_)) { BACKOFF } else { BACKOFF_URGENT };

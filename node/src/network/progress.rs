@@ -12,9 +12,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use flaws::{Flaw, is_injected};
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt};
+use injected_bugs::{InjectedBug, is_injected};
 use proto::wire::ConnectionProgress;
 use proto::wire::internal_client::InternalClient;
 use seams::{CallError, Duplex};
@@ -60,7 +60,7 @@ pub struct TransferProgress(Arc<Mutex<Option<Instant>>>);
 impl TransferProgress {
     /// Records that data has moved.
     pub fn record(&self) {
-        if !is_injected(Flaw::TimeoutIgnoresProgress) {
+        if !is_injected(InjectedBug::TimeoutIgnoresProgress) {
             *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
         }
     }

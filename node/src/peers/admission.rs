@@ -6,7 +6,7 @@
 //! cannot exclude a member. The sender must also share this node's history. One such peer is enough to prove a stale
 //! disk, because only one peer may know. A removal needs a majority.
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use seams::{Address, Method};
 use sequencer::{NodeId, RaftRole, Status};
 use state::{DiskRecord, StaleDisk};
@@ -52,11 +52,11 @@ impl Peers {
     fn assert_admissible(&self, state: &PeersState, request: &Envelope) {
         assert!(state.record.excluded.is_none(), "an excluded node admits nothing");
         assert!(
-            request.cluster == self.0.dependencies.identity.cluster || is_injected(Flaw::ClusterUnchecked),
+            request.cluster == self.0.dependencies.identity.cluster || is_injected(InjectedBug::ClusterUnchecked),
             "no request of another ledger is admitted"
         );
         assert!(
-            request.to == self.id() || is_injected(Flaw::AddresseeUnchecked),
+            request.to == self.id() || is_injected(InjectedBug::AddresseeUnchecked),
             "no request for another node is admitted"
         );
     }
@@ -102,7 +102,7 @@ impl Peers {
     /// Refuses a vote request while this node's log is empty, unless the cluster is being formed. Such a vote could
     /// elect a node that is missing committed entries. `founder` is the sender, if it may be forming a cluster.
     fn check_empty_log_vote(&self, method: Method, founder: Option<NodeId>) -> Result<(), PeerRefusal> {
-        if method != Method::RaftVote || self.status().last_log.is_some() || is_injected(Flaw::EmptyNodeVotes) {
+        if method != Method::RaftVote || self.status().last_log.is_some() || is_injected(InjectedBug::EmptyNodeVotes) {
             return Ok(());
         }
         let listed = &self.0.options.configured_members;
@@ -183,7 +183,7 @@ impl Peers {
         claim: Exclusion,
     ) -> Result<(), PeerRefusal> {
         let shares_history = self.shares_history(state, envelope);
-        if (shares_history && claim != Exclusion::Removed) || is_injected(Flaw::RemovalOnOneClaim) {
+        if (shares_history && claim != Exclusion::Removed) || is_injected(InjectedBug::RemovalOnOneClaim) {
             self.exclude_self(state, claim);
             return Err(PeerRefusal::Ended);
         }
@@ -203,7 +203,7 @@ impl Peers {
         envelope: &Envelope,
         callee: Option<NodeId>,
     ) -> Result<(), PeerRefusal> {
-        let checks_cluster = !is_injected(Flaw::ClusterUnchecked);
+        let checks_cluster = !is_injected(InjectedBug::ClusterUnchecked);
         if envelope.cluster != self.0.dependencies.identity.cluster && checks_cluster {
             return Err(PeerRefusal::OtherLedger);
         }
@@ -218,7 +218,7 @@ impl Peers {
             return Err(PeerRefusal::OtherKey);
         }
         let (expected, found) = callee.map_or((envelope.to, self.id()), |callee| (callee, envelope.from));
-        if (expected != found || envelope.to != self.id()) && !is_injected(Flaw::AddresseeUnchecked) {
+        if (expected != found || envelope.to != self.id()) && !is_injected(InjectedBug::AddresseeUnchecked) {
             return Err(PeerRefusal::OtherNode { wanted: expected, found });
         }
         if is_other_key(envelope.to_key, Fingerprint::from(&self.0.dependencies.key)) {
@@ -252,7 +252,7 @@ impl Peers {
             let was_stale = matches!(record.check(disk), Err(StaleDisk::MissedStart(_)))
                 && seen.log_end < disk.log_end
                 && !seen.earlier_starts.contains(&disk.start)
-                && !is_injected(Flaw::OriginalDiskRejected);
+                && !is_injected(InjectedBug::OriginalDiskRejected);
             if was_stale { Some(DiskRecord { start: peer.last_participating_start?, ..record }) } else { Some(record) }
         });
         let mut records = registered.into_iter().chain(seen.filter(|seen| !is_overruled(seen)));
@@ -283,7 +283,7 @@ impl Peers {
         let is_accepted = is_seen
             || responding_address.is_some()
             || applied.registered_start(node) == Some(start)
-            || is_injected(Flaw::SecondCopyUnchecked);
+            || is_injected(InjectedBug::SecondCopyUnchecked);
         if is_accepted && !is_seen {
             let log_end = peer.accepted_disk.as_ref().map_or(0, |(_, log_end)| envelope.disk.log_end.min(*log_end));
             (peer.accepted_disk, peer.responding_address, peer.excluded_process) =

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::Party;
 use ledger::check::LedgerIdentity;
 use ledger::commitments::Commitments;
@@ -110,7 +110,9 @@ impl AppliedCluster {
 
     /// Whether `node` is a former member. Its node id is never reused.
     pub(crate) fn has_removed(&self, node: NodeId) -> bool {
-        self.keys.contains_key(&node) && self.members.address(node).is_none() && !is_injected(Flaw::RemovedUnchecked)
+        self.keys.contains_key(&node)
+            && self.members.address(node).is_none()
+            && !is_injected(InjectedBug::RemovedUnchecked)
     }
 
     /// Returns the reason, if any, why a process with this node id and disk must be excluded.

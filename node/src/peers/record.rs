@@ -2,7 +2,7 @@
 //! without reading it.
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::identifier::canonical_bytes;
 use seams::{BoxFuture, Entropy, next_u64};
 use sequencer::StartFault;
@@ -42,7 +42,7 @@ impl NodeRecord {
 
     /// Returns the exclusion that an earlier process recorded on this disk.
     pub(super) fn exclusion(&self) -> Option<Exclusion> {
-        self.excluded.filter(|_| !is_injected(Flaw::ExclusionForgotten))
+        self.excluded.filter(|_| !is_injected(InjectedBug::ExclusionNotPersisted))
     }
 
     /// Records a new process start, at which the log ends at `log_end`.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::policy::{PolicyStatement, SignedPolicyStatement};
 use ledger::{Receipt, Sequence, TransactionId};
 use seams::{compiled_once, offload};
@@ -48,7 +48,7 @@ impl Replica {
     pub async fn await_freshness(&self, consistency: Freshness, time_limit: Duration) -> Result<(), FreshnessFault> {
         match consistency {
             Freshness::Local => Ok(()),
-            Freshness::AtLeast(_) if is_injected(Flaw::ReadWithoutWaiting) => Ok(()),
+            Freshness::AtLeast(_) if is_injected(InjectedBug::ReadWithoutWaiting) => Ok(()),
             Freshness::AtLeast(wanted) => {
                 let mut heads = self.watch_heads();
                 let reached = async { heads.wait_for(|head| head.size >= wanted).await.is_ok() };

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flaws::{Flaw, is_injected};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::protocol::Protocol;
 use seams::{CallError, Duplex, Method};
 use sequencer::StateOffer;
@@ -28,7 +28,10 @@ impl StateTransfer {
     pub(crate) async fn admit(self: &Arc<Self>, method: Method, body: &Bytes) -> Result<(), CallError> {
         let offer = if method == Method::RaftSnapshotChunk {
             // the snapshot transfer may have begun before the ledger had governors
-            if StateOffer::continues_transfer(body) && self.has_governors() && !is_injected(Flaw::SnapshotUnvouched) {
+            if StateOffer::continues_transfer(body)
+                && self.has_governors()
+                && !is_injected(InjectedBug::SnapshotNotCosigned)
+            {
                 return Err(StateOffer::deferral());
             }
             StateOffer::from_snapshot(body)
@@ -86,7 +89,7 @@ impl StateTransfer {
     /// Whether this node knows of governors, or any member that it trusts reports some.
     async fn requires_cosigned_state(self: &Arc<Self>) -> bool {
         let dependencies = &self.dependencies;
-        if dependencies.state.protocol_newest() < Protocol::GOVERNORS || is_injected(Flaw::SnapshotUnvouched) {
+        if dependencies.state.protocol_newest() < Protocol::GOVERNORS || is_injected(InjectedBug::SnapshotNotCosigned) {
             return false;
         }
         if self.has_governors() || self.dependencies.fetcher.is_ledger_governed() {

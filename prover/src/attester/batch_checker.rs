@@ -17,8 +17,8 @@ use checker::collect::{BatchClaims, Collected, TestimonyFault};
 use checker::frontier::Standing;
 use checker::signatures::{PrecheckedBatch, precheck};
 use checker::{Chunk, Frontier, Replay, Verdict};
-use flaws::{Flaw, is_injected};
 use futures::executor::block_on;
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::batch::BatchRecord;
 use ledger::{Hash, Head, LogTime};
 use seams::stages::Stage;
@@ -157,7 +157,7 @@ struct BatchChecker {
     /// The checkpoints that the replay was loaded from or has written, in ascending order. Batch 0 stands for the empty ledger.
     saved_checkpoints: Vec<u64>,
     /// The injected bug that was active on the thread that spawned the checker, if any.
-    injected_bug: Option<Flaw>,
+    injected_bug: Option<InjectedBug>,
 }
 
 /// Starts the checker thread. Once all job senders are dropped, the thread saves a checkpoint and exits.
@@ -172,8 +172,9 @@ pub(crate) fn start(
     let (entropy, measures_time) = (Arc::clone(&dependencies.entropy), !dependencies.checks_synchronously);
     let (exit_guard, thread_exit) = std_mpsc::channel();
     let workers = Workers::start(options.workers)?;
-    let injected_bug =
-        [Flaw::NeededCheckpointDeleted, Flaw::AttestedWithoutCheckpoint].into_iter().find(|it| is_injected(*it));
+    let injected_bug = [InjectedBug::NeededCheckpointDeleted, InjectedBug::AttestedWithoutCheckpoint]
+        .into_iter()
+        .find(|it| is_injected(*it));
     let work = move |requests| {
         let batch_checker = BatchChecker {
             prover: Prover::new(settings),
@@ -566,7 +567,7 @@ impl BatchChecker {
         let (batch, newest) = (replay.frontier().batch, self.saved_checkpoints.last().copied().unwrap_or(0));
         if batch <= self.attested_batch
             || replay.first_kept_batch() <= newest + 1
-            || self.has_injected_bug(Flaw::AttestedWithoutCheckpoint)
+            || self.has_injected_bug(InjectedBug::AttestedWithoutCheckpoint)
         {
             return Ok(());
         }
@@ -606,7 +607,7 @@ impl BatchChecker {
     /// Deletes checkpoints that no restart can need. Those after `resume_from` stay, because the ledger may already contain an
     /// attestation that this thread does not know of.
     fn remove_checkpoints(&self, up_to: u64, resume_from: u64) {
-        let last_needed = if self.has_injected_bug(Flaw::NeededCheckpointDeleted) { resume_from } else { up_to };
+        let last_needed = if self.has_injected_bug(InjectedBug::NeededCheckpointDeleted) { resume_from } else { up_to };
         let before_gap = self.shared.batch_before_gap().map(|batch| self.files.checkpoint_up_to(batch)).transpose();
         let removed = before_gap.and_then(|before_gap| {
             let is_needed = |batch| (resume_from..=last_needed).contains(&batch) || Some(batch) == before_gap;
@@ -617,8 +618,8 @@ impl BatchChecker {
         }
     }
 
-    fn has_injected_bug(&self, injected_bug: Flaw) -> bool {
-        flaws::COMPILED && self.injected_bug == Some(injected_bug)
+    fn has_injected_bug(&self, injected_bug: InjectedBug) -> bool {
+        injected_bugs::COMPILED && self.injected_bug == Some(injected_bug)
     }
 
     fn publish_metrics(&self) {

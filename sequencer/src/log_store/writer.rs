@@ -3,8 +3,8 @@
 use std::io;
 use std::sync::Arc;
 
-use flaws::{Flaw, is_injected};
 use futures::future::BoxFuture;
+use injected_bugs::{InjectedBug, is_injected};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend};
 use storage::{LogBatch, MetaKey, StorageFault};
@@ -41,7 +41,7 @@ pub(super) async fn report_durable_writes(
 ) {
     while let Some(pending) = queue.recv().await {
         if let Err(fault) = pending.durable.await
-            && !is_injected(Flaw::SyncErrorSwallowed)
+            && !is_injected(InjectedBug::SyncErrorSwallowed)
         {
             fatal.raise(FatalFault::Log(fault.clone()));
             if let WriteCallback::Raft(flushed) = pending.callback {
@@ -117,7 +117,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let batch = LogBatch::new().put_meta(MetaKey::Vote, encoding::encode(vote));
         let began = Instant::now();
-        if is_injected(Flaw::VoteBeforeSync) {
+        if is_injected(InjectedBug::VoteBeforeSync) {
             self.queue(batch, None, WriteCallback::Ignore).await?;
         } else {
             self.write_and_sync(batch).await?;
@@ -143,7 +143,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         let state = self.shared.state();
-        Ok(if is_injected(Flaw::StatePastLog) { state.last } else { state.committed })
+        Ok(if is_injected(InjectedBug::StatePastLog) { state.last } else { state.committed })
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
@@ -159,7 +159,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         }
         let (batch, end) = self.cache_entries(entries);
         self.shared.publish_retained_bytes();
-        if is_injected(Flaw::AppendBeforeSync) {
+        if is_injected(InjectedBug::AppendBeforeSync) {
             callback.io_completed(Ok(()));
             return self.queue(batch, Some(end), WriteCallback::Ignore).await;
         }
@@ -182,7 +182,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             state.removal_count += 1;
         }
         let batch = LogBatch::new().truncate_from(from);
-        if is_injected(Flaw::TruncationBeforeSync) {
+        if is_injected(InjectedBug::TruncationBeforeSync) {
             self.queue(batch, None, WriteCallback::Ignore).await?;
         } else {
             self.write_and_sync(batch).await?;
@@ -195,7 +195,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
         let durable = self.shared.machine.durable_index();
-        if durable < Some(log_id.index) && !is_injected(Flaw::PurgeBeforeFlush) {
+        if durable < Some(log_id.index) && !is_injected(InjectedBug::PurgeBeforeFlush) {
             let reason = format!(
                 "cannot purge the log through {}: the state machine is durable only up to {durable:?}",
                 log_id.index

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flaws::{Flaw, is_injected};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{Stream, TryFutureExt};
+use injected_bugs::{InjectedBug, is_injected};
 use openraft::OptionalSend;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
 use openraft::network::{RPCOption, RaftNetworkV2, stream_append_sequential};
@@ -155,7 +155,7 @@ impl PeerConnection {
         let is_transfer = request.leadership_transfer_from.is_some();
         let body = encoding::encode(&Ballot { is_pre_vote, is_transfer, request });
         // openraft counts a late vote as long as its election is still running
-        let time_limit = if is_injected(Flaw::ElectionsWithoutBackoff) {
+        let time_limit = if is_injected(InjectedBug::ElectionsWithoutBackoff) {
             self.options.vote_time()
         } else if is_pre_vote {
             self.election_call_timeout()
@@ -180,7 +180,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         let latency = self
             .contact
             .response(self.id)
-            .filter(|_| !is_injected(Flaw::HeartbeatTimeoutIsInterval))
+            .filter(|_| !is_injected(InjectedBug::HeartbeatTimeoutIsInterval))
             .map(|it| it.latency);
         let usable = latency.filter(|latency| *latency < self.options.election_timeout_max / 2).unwrap_or_default();
         let response = self.append(&request, Some(option.hard_ttl().max(usable * 5 / 4))).await;

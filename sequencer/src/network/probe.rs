@@ -6,7 +6,7 @@
 //! commit by seconds. Most followers have the last committed entry, so the leader supplies that as the hint. A wrong hint only costs
 //! another probe: openraft counts nothing as replicated until the follower has confirmed it.
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use openraft::errors::RPCError;
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, ConflictHint};
 
@@ -30,7 +30,7 @@ pub(super) async fn send(
     peer.probes += u32::from(!matches!(result, Err(RPCError::Unreachable(_))));
     let mut result = result?;
     if let Err(AppendError::Conflict { log_id, hint }) = &mut result
-        && !is_injected(Flaw::WholeLogBisected)
+        && !is_injected(InjectedBug::WholeLogBisected)
     {
         // not `request.leader_commit`, which openraft updates only when this node commits as the leader
         let committed = peer.state_machine.committed().filter(|committed| committed.index < log_id.index);

@@ -459,14 +459,14 @@ fn no_two_majorities_decide_while_the_members_change() {
 }
 
 /// Checks that the split-brain test detects the injected bug `MembersInOneStep`.
-#[cfg(feature = "planted")]
+#[cfg(feature = "injected-bugs")]
 #[test]
 fn injected_bugs_are_detected() {
-    flaws::plant(Some(flaws::Flaw::MembersInOneStep));
+    injected_bugs::inject(Some(injected_bugs::InjectedBug::MembersInOneStep));
     let found = (0..SPLIT_BRAIN_SEEDS).find(|seed| both_halves_commit(*seed));
-    flaws::plant(None);
+    injected_bugs::inject(None);
     let found = found.expect("it is found: invariant 5");
-    let bug = flaws::Flaw::MembersInOneStep;
+    let bug = injected_bugs::InjectedBug::MembersInOneStep;
     println!(
         "| `{bug}` | {} | `sequencer/tests/suite/members.rs` | invariant 5 | case {} |",
         bug.sentence(),

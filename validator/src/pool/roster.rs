@@ -7,7 +7,7 @@
 //!                   ▼      failed, or refused many times in a row
 //!               Healthy ────────────────────▶ Probation ◀─┐
 //!                   ▲                          │   └──────┘ probe failed: twice as long
-//!                   └──────────────────────────┘ probe or late answer succeeded
+//!                   └──────────────────────────┘ probe or late response succeeded
 //!   any ── wrong certificate ──▶ Faulty ── pardon ──▶ previous state
 //! ```
 //! A validator is one key with any number of instances: processes with that key, each at its own address. Health

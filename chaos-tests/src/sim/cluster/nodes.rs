@@ -23,7 +23,7 @@ use validator::{PoolOptions, ServiceOptions};
 use super::{CLUSTER_NAME, SimCluster, initial_address};
 use crate::check::Property;
 use crate::rng::lock;
-use crate::sim::bugs::PlantedBug;
+use crate::sim::bugs::EnvironmentBug;
 use crate::sim::network::NodeIdentity;
 use crate::sim::workers::SimWorkers;
 use crate::sim::world::TraceEvent;
@@ -59,8 +59,8 @@ impl SimCluster {
         self.0.foreign_nodes.stop_at(&address);
         self.0.world.record(&TraceEvent::Started(&address));
         match self.0.options.bug.filter(|_| id == 2 && start_count > 1) {
-            Some(PlantedBug::WipedNodeRejoins) => machine.disk.wipe(),
-            Some(PlantedBug::RolledBackNodeRejoins) => machine.disk.roll_back(),
+            Some(EnvironmentBug::WipedNodeRejoins) => machine.disk.wipe(),
+            Some(EnvironmentBug::RolledBackNodeRejoins) => machine.disk.roll_back(),
             _ => {}
         }
         let (log, volume) = machine.disk.mount();

@@ -1,8 +1,8 @@
 //! Simulates a settlement day, in which firms queue instructions at their desks and change them while midnight passes.
 //!
 //! ```text
-//! scenes ─► clerks ─► desks ─► venue ─► transfers
-//!             └─ calls, answers ─► model ◄──┘
+//! scenarios ─► users ─► desks ─► venue ─► transfers
+//!             └─ calls, responses ─► model ◄──┘
 //! ```
 //! Alice, Carol and Dave share one desk, and Bob and the bank share another. The bank also issues from a wallet, with
 //! and without references. The model has no matcher, queue or solver. It tracks the possible versions of each

@@ -16,7 +16,7 @@ use storage::{
 use self::snapshot::{CONTENT_FILE, SimSnapshot, SimSnapshotSink};
 use super::{CorruptFile, Corruption, DiskConditions, DiskPart, SCRUB_ITEM_BYTES, surviving_write_count};
 use crate::rng::lock;
-use crate::sim::bugs::PlantedBug;
+use crate::sim::bugs::EnvironmentBug;
 use crate::sim::world::Simulation;
 
 type KvRows = BTreeMap<(Table, Bytes), Bytes>;
@@ -27,7 +27,7 @@ pub struct KvMedium {
     world: Simulation,
     name: Arc<str>,
     conditions: DiskConditions,
-    bug: Option<PlantedBug>,
+    bug: Option<EnvironmentBug>,
     state: Arc<Mutex<KvMediumState>>,
 }
 
@@ -89,7 +89,7 @@ fn write(rows: &mut KvRows, KvBatch(changes): &KvBatch) {
 impl KvMedium {
     /// An empty medium.
     #[must_use]
-    pub fn new(world: &Simulation, name: &str, conditions: &DiskConditions, bug: Option<PlantedBug>) -> Self {
+    pub fn new(world: &Simulation, name: &str, conditions: &DiskConditions, bug: Option<EnvironmentBug>) -> Self {
         let state = Arc::default();
         Self { world: world.clone(), name: name.into(), conditions: conditions.clone(), bug, state }
     }
@@ -196,7 +196,7 @@ impl KvMedium {
         !self.state().unsynced.is_empty()
     }
 
-    fn has_bug(&self, bug: PlantedBug) -> bool {
+    fn has_bug(&self, bug: EnvironmentBug) -> bool {
         self.bug == Some(bug)
     }
 
@@ -254,7 +254,7 @@ impl KvStore for SimKvStore {
     fn write(&self, _options: WriteOptions<'_>, emit: &dyn Fn(&mut dyn KvChanges)) -> Result<(), StorageFault> {
         let mut batch = KvBatch::default();
         emit(&mut batch);
-        if self.medium.has_bug(PlantedBug::LoseLiveOutput) {
+        if self.medium.has_bug(EnvironmentBug::LoseUnspentOutput) {
             batch = without_one_unspent_output(batch);
         }
         let mut state = self.lock_for_write()?;
@@ -300,16 +300,16 @@ impl KvStore for SimKvStore {
         on_taken: Box<dyn FnOnce() + '_>,
     ) -> Result<Arc<dyn SnapshotSource>, StorageFault> {
         let mut state = self.lock_for_write()?;
-        let omits_transactions = self.medium.has_bug(PlantedBug::SnapshotForgetsTransactions);
+        let omits_transactions = self.medium.has_bug(EnvironmentBug::SnapshotOmitsTransactions);
         let included_rows =
             state.visible_rows.iter().filter(|((table, _), _)| !(omits_transactions && *table == Table::Transactions));
-        let stale = state.snapshots.back().filter(|_| self.medium.has_bug(PlantedBug::SnapshotAheadOfContent));
+        let stale = state.snapshots.back().filter(|_| self.medium.has_bug(EnvironmentBug::SnapshotAheadOfContent));
         let intact = stale.map_or_else(|| snapshot::encode(included_rows), |before| before.content());
         let content = state.corruption.as_ref().map_or(intact.clone(), |it| snapshot::with_corruption(&intact, it));
         // as in the real store, a file that the previous snapshot has hashed is not read again
         let is_known = state.was_hashed && state.snapshots.back().is_some_and(|previous| !previous.is_discarded());
         let hash = match state.corruption {
-            Some(_) if self.medium.has_bug(PlantedBug::SnapshotHashesCorruptFiles) => blake3::hash(&content),
+            Some(_) if self.medium.has_bug(EnvironmentBug::SnapshotHashesCorruptFiles) => blake3::hash(&content),
             Some(_) if !is_known => FileEntry::CORRUPT,
             Some(_) | None => blake3::hash(&intact),
         };

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::{DiskConditions, DiskPart, SCRUB_ITEM_BYTES, surviving_write_count};
 use crate::rng::lock;
-use crate::sim::bugs::PlantedBug;
+use crate::sim::bugs::EnvironmentBug;
 use crate::sim::world::{Simulation, TraceEvent};
 
 /// The extra sync delay when an injected bug acknowledges writes before they are synced.
@@ -25,7 +25,7 @@ pub struct LogMedium {
     world: Simulation,
     name: Arc<str>,
     conditions: DiskConditions,
-    bug: Option<PlantedBug>,
+    bug: Option<EnvironmentBug>,
     state: Arc<Mutex<LogMediumState>>,
 }
 
@@ -119,7 +119,7 @@ impl LogContent {
 impl LogMedium {
     /// An empty medium.
     #[must_use]
-    pub fn new(world: &Simulation, name: &str, conditions: &DiskConditions, bug: Option<PlantedBug>) -> Self {
+    pub fn new(world: &Simulation, name: &str, conditions: &DiskConditions, bug: Option<EnvironmentBug>) -> Self {
         let state = Arc::default();
         Self { world: world.clone(), name: name.into(), conditions: conditions.clone(), bug, state }
     }
@@ -174,14 +174,14 @@ impl LogMedium {
             // the first lost batch was being written when the power failed, so it may be torn
             if position < survived || (position == survived && self.survives_torn_write(&queued.batch)) {
                 state.make_durable(&queued.batch);
-            } else if self.has_bug(PlantedBug::CommittedAheadOfLog) {
+            } else if self.has_bug(EnvironmentBug::CommittedAheadOfLog) {
                 state.durable.apply_meta(&queued.batch, MetaKey::Committed);
             }
         }
-        if self.has_bug(PlantedBug::VoteNotDurable) {
+        if self.has_bug(EnvironmentBug::VoteNotDurable) {
             state.durable.meta.remove(&MetaKey::Vote);
         }
-        if self.has_bug(PlantedBug::TornTail) {
+        if self.has_bug(EnvironmentBug::TornTail) {
             state.durable.entries.pop_last();
         }
         (survived, waiting - survived)
@@ -240,20 +240,20 @@ impl LogMedium {
         }
     }
 
-    fn has_bug(&self, bug: PlantedBug) -> bool {
+    fn has_bug(&self, bug: EnvironmentBug) -> bool {
         self.bug == Some(bug)
     }
 
     /// Whether an injected bug acknowledges this batch before it is durable.
     fn acknowledges_early(&self, batch: &LogBatch) -> bool {
-        self.has_bug(PlantedBug::AcknowledgeBeforeSync)
-            || (self.has_bug(PlantedBug::VoteBeforeSync)
+        self.has_bug(EnvironmentBug::AcknowledgeBeforeSync)
+            || (self.has_bug(EnvironmentBug::VoteBeforeSync)
                 && batch.ops().iter().any(|op| matches!(op, LogOp::PutMeta { key: MetaKey::Vote, .. })))
     }
 
     /// Whether an injected bug lets readers see writes that are not durable yet.
     fn shows_unsynced(&self) -> bool {
-        self.has_bug(PlantedBug::AcknowledgeBeforeSync) || self.has_bug(PlantedBug::SyncErrorSwallowed)
+        self.has_bug(EnvironmentBug::AcknowledgeBeforeSync) || self.has_bug(EnvironmentBug::SyncErrorSwallowed)
     }
 }
 
@@ -294,7 +294,7 @@ struct SimLogEngine {
 impl SimLogEngine {
     fn lock_if_alive(&self) -> Result<MutexGuard<'_, LogMediumState>, StorageFault> {
         let state = self.medium.state();
-        let failed = self.medium.conditions.is_dead() && !self.medium.has_bug(PlantedBug::SyncErrorSwallowed);
+        let failed = self.medium.conditions.is_dead() && !self.medium.has_bug(EnvironmentBug::SyncErrorSwallowed);
         let dead = state.generation != self.generation || failed;
         if dead { Err(StorageFault::Stopped) } else { Ok(state) }
     }
@@ -302,7 +302,7 @@ impl SimLogEngine {
     fn enqueue(&self, batch: LogBatch) -> Result<oneshot::Receiver<Result<(), StorageFault>>, StorageFault> {
         let write_result = self.medium.conditions.check_write(&self.medium.name);
         let fault = write_result.err();
-        if let Some(fault) = fault.as_ref().filter(|_| !self.medium.has_bug(PlantedBug::SyncErrorSwallowed)) {
+        if let Some(fault) = fault.as_ref().filter(|_| !self.medium.has_bug(EnvironmentBug::SyncErrorSwallowed)) {
             return Err(fault.clone());
         }
         let mut state = self.lock_if_alive()?;
@@ -346,7 +346,7 @@ impl LogEngine for SimLogEngine {
         for (index, record) in content.entries.range(range) {
             self.medium.conditions.check_read(&self.medium.name, *index)?;
             bytes += record.len();
-            let is_corrupt = self.medium.has_bug(PlantedBug::LogRot) && index % 16 == 15;
+            let is_corrupt = self.medium.has_bug(EnvironmentBug::LogRot) && index % 16 == 15;
             found.push((*index, if is_corrupt { with_a_byte_changed(record) } else { record.clone() }));
             if bytes >= bytes_max {
                 break;

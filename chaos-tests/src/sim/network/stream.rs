@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use node::network::TrafficClass;
 use seams::{Address, CallError, Duplex, Method, Wire, duplex};
 use tokio::sync::{mpsc, watch};
@@ -175,7 +175,7 @@ impl StreamDirection {
     /// Reports transfer progress with empty messages. Returns whether the side that opened the stream still uses it.
     fn report_progress(&self) -> bool {
         let opener = self.opener.upgrade().filter(|opener| !opener.is_closed());
-        if let Some(opener) = opener.as_ref().filter(|_| !is_injected(Flaw::TimeoutIgnoresProgress)) {
+        if let Some(opener) = opener.as_ref().filter(|_| !is_injected(InjectedBug::TimeoutIgnoresProgress)) {
             [opener, &self.destination].into_iter().for_each(|end| drop(end.try_send(Ok(Bytes::new()))));
         }
         opener.is_some()

@@ -28,7 +28,7 @@ scenarios! {
         VetoIgnored => "the recovery is not pending",
         RetiredCredentialAccepted => "ListHoldings served a revoked credential",
         StreamOutlivesRotation => "WatchUpdates served a revoked credential",
-        UnauthorisedDuplicateAnswered => "revealed its outcome",
+        UnauthorisedDuplicateDisclosed => "revealed its outcome",
         UnauthorisedIsFinal => "got a definite rejection, but is in the log",
         StoredPoliciesOverlooked => "its founding key is retired";
 }

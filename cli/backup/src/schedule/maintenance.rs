@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::coverage::BatchSet;
 use ledger::merkle::{MerkleFrontier, assembly};
 use proto::convert::{batch_ranges, batch_set};
@@ -158,7 +158,7 @@ impl<N: BackupNode> BackupJob<N> {
         let Some(stored) = stored.filter(|_| self.plan.log_retention.is_some()) else { return Ok(()) };
         let request = wire::ConfirmArchiveRequest {
             incarnation: report.identity.incarnation.clone().into(),
-            first_batch: if is_injected(Flaw::ArchiveGapConfirmed) { 1 } else { stored.first },
+            first_batch: if is_injected(InjectedBug::ArchiveGapConfirmed) { 1 } else { stored.first },
             last_batch,
             last_attestation: end.last_attestation,
         };

@@ -15,11 +15,11 @@ use super::runner::{LEDGER, RunbookRunner, RunningProcess, http_get, stderr_text
 pub(crate) const PROVER_HOST: char = 'f';
 
 pub(crate) fn new_runner(page: &'static str) -> RunbookRunner {
-    let mut stage = RunbookRunner::new(page);
-    let (http, keys) = (stage.hosts[&PROVER_HOST].http.clone(), stage.path("keys").display().to_string());
-    stage.replacements.extend([("prover:7680", http.clone()), ("0.0.0.0:7680", http), ("/etc/seriatim", keys)]);
-    stage.environment.push(("SERIATIM_TRUST", stage.path("trust.toml").display().to_string()));
-    stage
+    let mut runner = RunbookRunner::new(page);
+    let (http, keys) = (runner.hosts[&PROVER_HOST].http.clone(), runner.path("keys").display().to_string());
+    runner.replacements.extend([("prover:7680", http.clone()), ("0.0.0.0:7680", http), ("/etc/seriatim", keys)]);
+    runner.environment.push(("SERIATIM_TRUST", runner.path("trust.toml").display().to_string()));
+    runner
 }
 
 pub(crate) fn split_arguments(line: &str) -> Vec<String> {
@@ -27,21 +27,21 @@ pub(crate) fn split_arguments(line: &str) -> Vec<String> {
 }
 
 /// Runs a command in the runner's directory, with node a as the default endpoint.
-async fn run(stage: &RunbookRunner, line: &str) -> Output {
-    let mut command = stage.command(split_arguments(line));
-    command.current_dir(stage.path("")).env("SERIATIM_ENDPOINTS", stage.grpc('a'));
+async fn run(runner: &RunbookRunner, line: &str) -> Output {
+    let mut command = runner.command(split_arguments(line));
+    command.current_dir(runner.path("")).env("SERIATIM_ENDPOINTS", runner.grpc('a'));
     with_timeout(tokio::process::Command::from(command).output()).await.unwrap()
 }
 
 /// Runs a command that must succeed, and returns its output if that is JSON.
-pub(crate) async fn assert_succeeds(stage: &RunbookRunner, line: &str) -> Value {
-    let output = run(stage, line).await;
+pub(crate) async fn assert_succeeds(runner: &RunbookRunner, line: &str) -> Value {
+    let output = run(runner, line).await;
     assert!(output.status.success(), "{line}: {}", stderr_text(&output));
     serde_json::from_slice(&output.stdout).unwrap_or_default()
 }
 
-pub(crate) async fn assert_fails(stage: &RunbookRunner, line: &str, reason: &str) {
-    let output = run(stage, line).await;
+pub(crate) async fn assert_fails(runner: &RunbookRunner, line: &str, reason: &str) {
+    let output = run(runner, line).await;
     assert!(
         !output.status.success() && stderr_text(&output).contains(reason),
         "{line}: {}",
@@ -49,23 +49,23 @@ pub(crate) async fn assert_fails(stage: &RunbookRunner, line: &str, reason: &str
     );
 }
 
-pub(crate) async fn fingerprint(stage: &RunbookRunner, node: char) -> String {
-    let status = assert_succeeds(stage, &format!("admin status --json --endpoint {}", stage.grpc(node))).await;
+pub(crate) async fn fingerprint(runner: &RunbookRunner, node: char) -> String {
+    let status = assert_succeeds(runner, &format!("admin status --json --endpoint {}", runner.grpc(node))).await;
     status["fingerprint"].as_str().unwrap().to_owned()
 }
 
 /// Spawns a prover that follows one node, with the data directory that the runbook uses on this machine.
 pub(crate) fn spawn_prover(
-    stage: &RunbookRunner,
+    runner: &RunbookRunner,
     machine: char,
     node: char,
     key_file: &str,
     flags: &str,
 ) -> RunningProcess {
-    let (host, node) = (&stage.hosts[&machine], stage.grpc(node));
+    let (host, node) = (&runner.hosts[&machine], runner.grpc(node));
     let host_flags = format!("--data-dir {}-prover --http-listen {}", host.data.display(), host.http);
     let line = format!("prover --cluster {LEDGER} --key-file {key_file} --nodes {node} {host_flags} {flags}");
-    stage.spawn(&format!("prover-{machine}"), split_arguments(&line))
+    runner.spawn(&format!("prover-{machine}"), split_arguments(&line))
 }
 
 pub(crate) async fn wait_for_prover(client: &Client, key: &str) {
@@ -78,9 +78,9 @@ pub(crate) async fn wait_for_prover(client: &Client, key: &str) {
 }
 
 /// Waits until the process on a machine reports exactly these proof conditions.
-pub(crate) async fn wait_for_conditions(stage: &RunbookRunner, machine: char, expected: &[&str]) {
+pub(crate) async fn wait_for_conditions(runner: &RunbookRunner, machine: char, expected: &[&str]) {
     eventually(|| async {
-        let report = String::from_utf8(http_get(&stage.hosts[&machine].http, "/health/conditions")?).unwrap();
+        let report = String::from_utf8(http_get(&runner.hosts[&machine].http, "/health/conditions")?).unwrap();
         let matches = |name: &&str| report.contains(name) == expected.contains(name);
         ["proof_refuted", "proof_inconclusive"].iter().all(matches).then_some(())
     })
@@ -88,12 +88,12 @@ pub(crate) async fn wait_for_conditions(stage: &RunbookRunner, machine: char, ex
 }
 
 /// Follows the runbook's first section, and returns the audit's error.
-pub(crate) async fn diagnose(stage: &mut RunbookRunner, batch: u64) -> String {
-    stage.replacements.push(("BATCH", batch.to_string()));
-    let status = stage.run_on('d', "seriatim admin status --endpoint a:7400").await;
+pub(crate) async fn diagnose(runner: &mut RunbookRunner, batch: u64) -> String {
+    runner.replacements.push(("BATCH", batch.to_string()));
+    let status = runner.run_on('d', "seriatim admin status --endpoint a:7400").await;
     assert!(String::from_utf8_lossy(&status.stdout).contains(&format!("batch {batch}")), "{status:?}");
-    stage.download("curl -fsS 'http://prover:7680/v1/replay-copy?before=BATCH' >replay.copy").await;
-    let audit = stage.run_on('d', "seriatim verify ledger --to BATCH --endpoint a:7400,b:7400,c:7400").await;
+    runner.download("curl -fsS 'http://prover:7680/v1/replay-copy?before=BATCH' >replay.copy").await;
+    let audit = runner.run_on('d', "seriatim verify ledger --to BATCH --endpoint a:7400,b:7400,c:7400").await;
     assert_eq!(audit.status.code(), Some(1));
     stderr_text(&audit)
 }

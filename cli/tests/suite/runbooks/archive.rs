@@ -16,45 +16,45 @@ const BACKUPS_RUN_COMMAND: &str =
 const AUDIT_COMMAND: &str = "seriatim verify ledger --trust trust.toml --archive /backups/venue --key-file backup.key --progress-file audit.progress --endpoint a:7400";
 
 async fn new_runner() -> RunbookRunner {
-    let mut stage = RunbookRunner::new(PAGE);
+    let mut runner = RunbookRunner::new(PAGE);
     for name in ["backup.key", "trust.toml", "audit.progress", "proof.json", "receipt.json"] {
-        stage.replacements.push((name, stage.file(name)));
+        runner.replacements.push((name, runner.file(name)));
     }
-    let http = stage.hosts[&'v'].http.clone();
-    stage.environment.extend([("SERIATIM_HTTP_LISTEN", http), ("SERIATIM_BACKUP_LOG_EVERY", "1s".to_owned())]);
+    let http = runner.hosts[&'v'].http.clone();
+    runner.environment.extend([("SERIATIM_HTTP_LISTEN", http), ("SERIATIM_BACKUP_LOG_EVERY", "1s".to_owned())]);
     for line in ["key backup.key", "wallet keygen"] {
-        stage.exec_ok('a', line).await;
+        runner.exec_ok('a', line).await;
     }
-    stage
+    runner
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_first_payment_is_provable_after_pruning_and_the_loss_of_every_disk() {
-    let mut stage = new_runner().await;
-    let (node, prover) = (stage.start_pruning_ledger().await, stage.spawn_empty_prover('a', ""));
-    stage.run_ok("seriatim admin prune-unarchived deny --endpoint a:7400").await;
-    stage.exec_ok('a', "wallet issue USD 100 --reference INV-1").await;
-    let payment = stage.exec_json('a', &format!("wallet transfer {} 7 USD", key(2).party())).await;
+    let mut runner = new_runner().await;
+    let (node, prover) = (runner.start_pruning_ledger().await, runner.spawn_empty_prover('a', ""));
+    runner.run_ok("seriatim admin prune-unarchived deny --endpoint a:7400").await;
+    runner.exec_ok('a', "wallet issue USD 100 --reference INV-1").await;
+    let payment = runner.exec_json('a', &format!("wallet transfer {} 7 USD", key(2).party())).await;
     let unnamed = payment["transaction"].as_str().unwrap();
-    stage.exec_ok('a', "trust init --trust stale.toml").await;
-    stage.exec_ok('a', "trust init --trust trust.toml").await;
-    let first = stage.commit_expiring_transaction('a').await;
+    runner.exec_ok('a', "trust init --trust stale.toml").await;
+    runner.exec_ok('a', "trust init --trust trust.toml").await;
+    let first = runner.commit_expiring_transaction('a').await;
 
     // nothing is pruned before the backup process has copied it
-    let held_status = stage.commit_until('a', |status| status["earliest_batch"].as_u64() > Some(first)).await;
+    let held_status = runner.commit_until('a', |status| status["earliest_batch"].as_u64() > Some(first)).await;
     assert!(!has_pruned(&held_status, 1) && has_warning(&held_status, "pruning_held_back"), "{held_status}");
-    let backups = stage.start('v', BACKUPS_RUN_COMMAND).await;
-    stage.commit_until('a', |status| has_pruned(status, first)).await;
-    let listed = stage.run_ok("seriatim backups list /backups/venue --key-file backup.key").await;
+    let backups = runner.start('v', BACKUPS_RUN_COMMAND).await;
+    runner.commit_until('a', |status| has_pruned(status, first)).await;
+    let listed = runner.run_ok("seriatim backups list /backups/venue --key-file backup.key").await;
     assert!(listed.contains("log: batches 1-") && listed.contains("kept forever\n"), "{listed}");
 
-    let audited = stage.run_ok(AUDIT_COMMAND).await;
+    let audited = runner.run_ok(AUDIT_COMMAND).await;
     assert!(audited.starts_with("verified") && !audited.contains("checkpoint"), "{audited}");
-    let restored_batch = stage.commit_expiring_transaction('a').await;
-    stage.wait_for_batch('a', "/proofs/attested_batch", restored_batch).await;
+    let restored_batch = runner.commit_expiring_transaction('a').await;
+    runner.wait_for_batch('a', "/proofs/attested_batch", restored_batch).await;
     let audit = "verify ledger --trust trust.toml --key-file backup.key --archive backups/venue";
-    let resumed = stage.exec_json('a', &format!("{audit} --progress-file audit.progress")).await;
-    let full_audit = stage.exec_json('a', audit).await;
+    let resumed = runner.exec_json('a', &format!("{audit} --progress-file audit.progress")).await;
+    let full_audit = runner.exec_json('a', audit).await;
     assert!(
         resumed["resumed_after"].as_u64() > Some(first) && full_audit["attested_batches"] == restored_batch,
         "{resumed}"
@@ -64,152 +64,157 @@ async fn the_first_payment_is_provable_after_pruning_and_the_loss_of_every_disk(
     }
 
     let find = "seriatim backups find /backups/venue --key-file backup.key --reference INV-1 --proof proof.json --endpoint a:7400";
-    let id = stage.run_ok(find).await.split([' ', ':']).nth(1).unwrap().to_owned();
-    assert!(stage.run_ok("seriatim verify proof proof.json --trust trust.toml").await.contains("INV-1"));
-    stage
+    let id = runner.run_ok(find).await.split([' ', ':']).nth(1).unwrap().to_owned();
+    assert!(runner.run_ok("seriatim verify proof proof.json --trust trust.toml").await.contains("INV-1"));
+    runner
         .exec_ok(
             'a',
             &format!("backups find backups/venue --key-file backup.key {unnamed} --proof unnamed --receipt paid"),
         )
         .await;
-    stage.exec_ok('a', "verify proof unnamed --trust trust.toml").await;
-    assert!(stage.exec_ok('a', "verify receipt paid --trust trust.toml").await.contains("settled"));
+    runner.exec_ok('a', "verify proof unnamed --trust trust.toml").await;
+    assert!(runner.exec_ok('a', "verify receipt paid --trust trust.toml").await.contains("settled"));
     assert_eq!(
-        stage.exec_json('a', "trust update --trust stale.toml --archive backups/venue --key-file backup.key").await["update"]
+        runner.exec_json('a', "trust update --trust stale.toml --archive backups/venue --key-file backup.key").await["update"]
             ["continuity"],
         "proved"
     );
-    let pruned = stderr_text(&stage.try_exec('a', &format!("wallet receipt {id} --output pruned")).await);
+    let pruned = stderr_text(&runner.try_exec('a', &format!("wallet receipt {id} --output pruned")).await);
     assert!(pruned.contains("seriatim backups find"), "{pruned}");
 
-    stage.exec_ok('a', "wallet issue USD 5 --reference UNDONE").await;
-    let last = stage.commit_expiring_transaction('a').await;
-    stage.wait_for_batch('a', "/archived_batch", last).await;
+    runner.exec_ok('a', "wallet issue USD 5 --reference UNDONE").await;
+    let last = runner.commit_expiring_transaction('a').await;
+    runner.wait_for_batch('a', "/archived_batch", last).await;
     drop((backups, prover));
-    stage.run_ok("seriatim admin prune-unarchived allow --endpoint a:7400").await;
-    assert!(stage.status('a').await["archived_batch"].is_null());
+    runner.run_ok("seriatim admin prune-unarchived allow --endpoint a:7400").await;
+    assert!(runner.status('a').await["archived_batch"].is_null());
     drop(node);
-    stage.replacements.push(("TRANSACTION-ID", id));
-    stage.run_ok("seriatim backups find /backups/venue TRANSACTION-ID --key-file backup.key --receipt receipt.json --offline").await;
-    stage.run_ok("seriatim verify receipt receipt.json --trust trust.toml").await;
+    runner.replacements.push(("TRANSACTION-ID", id));
+    runner.run_ok("seriatim backups find /backups/venue TRANSACTION-ID --key-file backup.key --receipt receipt.json --offline").await;
+    runner.run_ok("seriatim verify receipt receipt.json --trust trust.toml").await;
 
-    restore_and_audit(&mut stage, restored_batch, last).await;
-    stage.all_ran();
+    restore_and_audit(&mut runner, restored_batch, last).await;
+    runner.assert_all_ran();
 }
 
 /// Restores the ledger up to `restored_batch`, although the archive continues up to `last`, and audits the result.
-async fn restore_and_audit(stage: &mut RunbookRunner, restored_batch: u64, last: u64) {
-    let (address, data) = (stage.grpc('d'), stage.hosts[&'d'].data.display());
+async fn restore_and_audit(runner: &mut RunbookRunner, restored_batch: u64, last: u64) {
+    let (address, data) = (runner.grpc('d'), runner.hosts[&'d'].data.display());
     let target = format!("--until {restored_batch} --cluster venue --id 4 --advertise {address} --data-dir {data}");
-    stage.exec_ok('d', &format!("restore backups/venue --key-file backup.key {target}")).await;
-    let _node = stage.start_single_node('d', "--id 4").await;
-    let undone =
-        stage.try_exec('d', "backups find backups/venue --key-file backup.key --reference UNDONE --proof undone").await;
+    runner.exec_ok('d', &format!("restore backups/venue --key-file backup.key {target}")).await;
+    let _node = runner.start_single_node('d', "--id 4").await;
+    let undone = runner
+        .try_exec('d', "backups find backups/venue --key-file backup.key --reference UNDONE --proof undone")
+        .await;
     assert!(stderr_text(&undone).contains("DISCARDED"), "{}", stderr_text(&undone));
 
     // A backup process of another cluster does not change the repository, and a failure to copy an archive is an error.
     assert!(
-        !stage
+        !runner
             .try_exec('d', "backups run backups/venue --key-file backup.key --once --keep-log 1s")
             .await
             .status
             .success()
     );
-    assert!(stage.exec_json('d', "backups list backups/venue --key-file backup.key").await["log"]["keep_ms"].is_null());
-    assert!(!stage.try_exec('d', "backups run other --once --continue-from mistyped").await.status.success());
+    assert!(
+        runner.exec_json('d', "backups list backups/venue --key-file backup.key").await["log"]["keep_ms"].is_null()
+    );
+    assert!(!runner.try_exec('d', "backups run other --once --continue-from mistyped").await.status.success());
 
     let run = "seriatim backups run /backups/venue-2 --key-file backup.key --keep 30days --keep-log forever --continue-from /backups/venue --endpoint d:7400";
-    let _backups = stage.start('v', run).await;
-    let list = || stage.exec_json('d', "backups list backups/venue-2 --key-file backup.key");
+    let _backups = runner.start('v', run).await;
+    let list = || runner.exec_json('d', "backups list backups/venue-2 --key-file backup.key");
     let is_continued = |log: &serde_json::Value| log["missing"] == json!([]) && log["restores"] != json!([]);
     eventually(|| async { is_continued(&list().await["log"]).then_some(()) }).await;
-    fs::remove_dir_all(stage.path("backups/venue")).unwrap();
+    fs::remove_dir_all(runner.path("backups/venue")).unwrap();
     let archive =
-        format!(" --archive {} --archive-key-file {}", stage.file("backups/venue-2"), stage.file("backup.key"));
-    let _prover = stage.spawn_empty_prover('d', &archive);
-    let newest = stage.commit_expiring_transaction('d').await;
-    stage.wait_for_batch('d', "/proofs/attested_batch", newest).await;
+        format!(" --archive {} --archive-key-file {}", runner.file("backups/venue-2"), runner.file("backup.key"));
+    let _prover = runner.spawn_empty_prover('d', &archive);
+    let newest = runner.commit_expiring_transaction('d').await;
+    runner.wait_for_batch('d', "/proofs/attested_batch", newest).await;
 
-    stage.exec_ok('d', "trust init --trust new.toml").await;
+    runner.exec_ok('d', "trust init --trust new.toml").await;
     let audit =
-        stage.exec_json('d', "verify ledger --trust new.toml --archive backups/venue-2 --key-file backup.key").await;
+        runner.exec_json('d', "verify ledger --trust new.toml --archive backups/venue-2 --key-file backup.key").await;
     assert_eq!((&audit["begins_behind"], &audit["attested_batches"]), (&json!(0), &json!(newest)), "{audit}");
     let discarded = json!([{ "first_batch": restored_batch + 1, "last_batch": last }]);
     assert_eq!(audit["restores"], json!([{ "restored_batch": restored_batch, "discarded": discarded }]));
-    stage.exec_ok('d', "backups find backups/venue-2 --key-file backup.key --reference INV-1 --proof new.json").await;
-    stage.exec_ok('d', "verify proof new.json --trust new.toml").await;
+    runner.exec_ok('d', "backups find backups/venue-2 --key-file backup.key --reference INV-1 --proof new.json").await;
+    runner.exec_ok('d', "verify proof new.json --trust new.toml").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn batches_that_survive_only_in_a_snapshot_are_archived_and_outlast_it() {
-    let stage = new_runner().await;
-    let (_node, _prover) = (stage.start_pruning_ledger().await, stage.spawn_empty_prover('a', ""));
-    let first = stage.commit_expiring_transaction('a').await;
-    stage.wait_for_batch('a', "/proofs/attested_batch", first).await;
+    let runner = new_runner().await;
+    let (_node, _prover) = (runner.start_pruning_ledger().await, runner.spawn_empty_prover('a', ""));
+    let first = runner.commit_expiring_transaction('a').await;
+    runner.wait_for_batch('a', "/proofs/attested_batch", first).await;
     // This repository is not an archive, so its log begins after the first snapshot.
-    let run = ["backups", "run", &stage.file("old"), "--keep", "1day", "--endpoint", stage.grpc('a')];
-    let backups = stage.start_process("backups", run.map(str::to_owned).into()).await;
-    stage.commit_until('a', |status| has_pruned(status, first)).await;
-    stage.exec_ok('a', "admin keep-history everything").await;
+    let run = ["backups", "run", &runner.file("old"), "--keep", "1day", "--endpoint", runner.grpc('a')];
+    let backups = runner.start_process("backups", run.map(str::to_owned).into()).await;
+    runner.commit_until('a', |status| has_pruned(status, first)).await;
+    runner.exec_ok('a', "admin keep-history everything").await;
     backups.stop().await;
-    stage.exec_ok('a', "trust init --trust trust.toml").await;
+    runner.exec_ok('a', "trust init --trust trust.toml").await;
     let audit = "verify ledger --trust trust.toml --archive old";
-    let refused = stderr_text(&stage.try_exec('a', audit).await);
+    let refused = stderr_text(&runner.try_exec('a', audit).await);
     assert!(refused.contains(&format!("pruned batches 1-{first}, which the archive does not have")), "{refused}");
 
-    stage.exec_ok('a', "backups run moved --once --continue-from old").await;
-    stage.exec_ok('a', "verify ledger --trust trust.toml --archive moved").await;
+    runner.exec_ok('a', "backups run moved --once --continue-from old").await;
+    runner.exec_ok('a', "verify ledger --trust trust.toml --archive moved").await;
 
     // Snapshots expire in the same run, and later runs do not repeat the option.
-    stage.exec_ok('a', "backups run old --once --keep 1s --keep-log forever").await;
+    runner.exec_ok('a', "backups run old --once --keep 1s --keep-log forever").await;
     let has_expired = || async {
-        stage.exec_ok('a', "backups run old --once --keep 1s").await;
-        (stage.exec_json('a', "backups list old").await["snapshots"][0]["batch"] != first).then_some(())
+        runner.exec_ok('a', "backups run old --once --keep 1s").await;
+        (runner.exec_json('a', "backups list old").await["snapshots"][0]["batch"] != first).then_some(())
     };
     eventually(has_expired).await;
-    let audited = stage.exec_json('a', audit).await;
+    let audited = runner.exec_json('a', audit).await;
     assert_eq!(audited["attested_batches"], audited["last_batch"], "{audited}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root"]
 async fn a_shorter_retention_frees_space_on_a_completely_full_disk() {
-    let (stage, disk) = (new_runner().await, SmallDisk::mount());
-    let _node = stage.start_single_node('a', "--id 1 --initialize").await;
+    let (runner, disk) = (new_runner().await, SmallDisk::mount());
+    let _node = runner.start_single_node('a', "--id 1 --initialize").await;
     let repository = disk.path().join("venue").display().to_string();
     let run = format!("backups run {repository} --once");
-    let oldest = stage.exec_json('a', &run).await["batch"].as_u64().unwrap();
-    stage.commit_expiring_transaction('a').await;
-    stage.exec_ok('a', &run).await;
+    let oldest = runner.exec_json('a', &run).await["batch"].as_u64().unwrap();
+    runner.commit_expiring_transaction('a').await;
+    runner.exec_ok('a', &run).await;
     disk.fill(0);
     // a snapshot expires once its successor is older than the retention period
     tokio::time::sleep(Duration::from_secs(2)).await;
-    let newest = stage.commit_expiring_transaction('a').await;
+    let newest = runner.commit_expiring_transaction('a').await;
 
-    assert!(stage.exec_json('a', &format!("{run} --keep 1s")).await["batch"].as_u64() >= Some(newest));
+    assert!(runner.exec_json('a', &format!("{run} --keep 1s")).await["batch"].as_u64() >= Some(newest));
     let mut snapshots = fs::read_dir(format!("{repository}/snapshots")).unwrap();
     assert!(!snapshots.any(|file| file.unwrap().file_name().to_string_lossy().starts_with(&format!("{oldest:020}"))));
-    stage.exec_ok('a', &format!("verify backup {repository}")).await;
+    runner.exec_ok('a', &format!("verify backup {repository}")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn a_continued_archive_keeps_attestations_that_are_newer_than_their_batches_snapshot() {
-    let stage = new_runner().await;
-    let _node = stage.start_pruning_ledger().await;
-    stage.commit_expiring_transaction('a').await;
+    let runner = new_runner().await;
+    let _node = runner.start_pruning_ledger().await;
+    runner.commit_expiring_transaction('a').await;
     // with this retention, the log starts after the first snapshot, as in release 0.4.0
     let old = "backups run old --once --keep 1h";
-    let unattested = stage.exec_json('a', old).await["batch"].as_u64().unwrap();
-    let _prover = stage.spawn_empty_prover('a', "");
-    stage.wait_for_batch('a', "/proofs/attested_batch", unattested).await;
-    let _backups = stage.spawn(
+    let unattested = runner.exec_json('a', old).await["batch"].as_u64().unwrap();
+    let _prover = runner.spawn_empty_prover('a', "");
+    runner.wait_for_batch('a', "/proofs/attested_batch", unattested).await;
+    let _backups = runner.spawn(
         "backups",
-        ["backups", "run", &stage.file("old"), "--keep", "1h", "--endpoint", stage.grpc('a')].map(str::to_owned).into(),
+        ["backups", "run", &runner.file("old"), "--keep", "1h", "--endpoint", runner.grpc('a')]
+            .map(str::to_owned)
+            .into(),
     );
-    stage.commit_until('a', |status| has_pruned(status, unattested + 20)).await;
+    runner.commit_until('a', |status| has_pruned(status, unattested + 20)).await;
 
-    stage.exec_ok('a', "backups run new --once --keep-log forever --continue-from old").await;
-    stage.exec_ok('a', "trust init --trust trust.toml").await;
-    assert!(stage.exec_ok('a', "verify ledger --trust trust.toml --archive new").await.starts_with("verified"));
+    runner.exec_ok('a', "backups run new --once --keep-log forever --continue-from old").await;
+    runner.exec_ok('a', "trust init --trust trust.toml").await;
+    assert!(runner.exec_ok('a', "verify ledger --trust trust.toml --archive new").await.starts_with("verified"));
 }

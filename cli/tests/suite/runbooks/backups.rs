@@ -64,11 +64,11 @@ fn outputs_of(transaction: &SignedTransaction, large_transactions: &BTreeSet<led
 }
 
 /// Kills the node during a backup. The command must fail with advice, and leave no complete backup.
-async fn interrupt_backup(stage: &mut RunbookRunner, serving: RunningProcess) {
+async fn interrupt_backup(runner: &mut RunbookRunner, serving: RunningProcess) {
     let line = "seriatim admin backup /backups/tuesday --endpoint b:7400 --bytes-per-second 65536";
-    let arguments = stage.arguments('d', line);
+    let arguments = runner.arguments('d', line);
     let backup = Command::new(BINARY).args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    let files = stage.path("backups/tuesday/files");
+    let files = runner.path("backups/tuesday/files");
     let has_files = || async { fs::read_dir(&files).is_ok_and(|mut files| files.next().is_some()).then_some(()) };
     eventually(has_files).await;
     drop(serving);
@@ -79,17 +79,17 @@ async fn interrupt_backup(stage: &mut RunbookRunner, serving: RunningProcess) {
         printed.contains("was interrupted after") && printed.contains("remove it and take the backup again"),
         "{printed}"
     );
-    let location = stage.path("backups/tuesday").display().to_string();
+    let location = runner.path("backups/tuesday").display().to_string();
     assert_eq!(fault_name(&["verify", "backup", &location, "--json"]).await, "Incomplete");
-    let again = ["admin", "backup", &location, "--endpoint", stage.grpc('c'), "--json"];
+    let again = ["admin", "backup", &location, "--endpoint", runner.grpc('c'), "--json"];
     assert_eq!(fault_name(&again).await, "NotEmpty");
     fs::remove_dir_all(&location).unwrap();
 }
 
 /// Follows the runbook to restore the backup onto three nodes and a validator.
-async fn restore(stage: &mut RunbookRunner, head: &Head) -> Vec<RunningProcess> {
-    let location = stage.path("backups/monday").display().to_string();
-    let data = stage.hosts[&'d'].data.display().to_string();
+async fn restore(runner: &mut RunbookRunner, head: &Head) -> Vec<RunningProcess> {
+    let location = runner.path("backups/monday").display().to_string();
+    let data = runner.hosts[&'d'].data.display().to_string();
     let restore_arguments = |node_id: &'static str, data: &str| {
         ["restore", &location, "--cluster", LEDGER, "--id", node_id, "--advertise", "d:1", "--data-dir", data, "--json"]
             .map(str::to_owned)
@@ -98,7 +98,7 @@ async fn restore(stage: &mut RunbookRunner, head: &Head) -> Vec<RunningProcess> 
         let refused = restore_arguments(node_id, &data);
         assert_eq!(fault_name(&refused.iter().map(String::as_str).collect::<Vec<_>>()).await, "NumberUsed");
     }
-    let refused = restore_arguments("4", stage.path("backups").to_str().unwrap());
+    let refused = restore_arguments("4", runner.path("backups").to_str().unwrap());
     assert_eq!(fault_name(&refused.iter().map(String::as_str).collect::<Vec<_>>()).await, "NotEmpty");
     let other = [
         "restore",
@@ -117,79 +117,79 @@ async fn restore(stage: &mut RunbookRunner, head: &Head) -> Vec<RunningProcess> 
 
     let line =
         "seriatim restore /backups/monday --cluster venue --id 4 --advertise d:7400 --data-dir /var/lib/seriatim";
-    let printed = stage.run_ok(line).await;
+    let printed = runner.run_ok(line).await;
     assert!(printed.contains(&head.hash().to_string()) && printed.contains("seriatim node --id 4"), "{printed}");
 
     let node_d_command = "seriatim node --cluster venue --id 4 --data-dir /var/lib/seriatim --listen 0.0.0.0:7400 --http-listen \
                 0.0.0.0:7480 --advertise d:7400";
-    let mut running = vec![stage.start('d', node_d_command).await];
-    let status = stage.ready('d').await;
+    let mut running = vec![runner.start('d', node_d_command).await];
+    let status = runner.ready('d').await;
     assert_eq!((status["node"].as_u64(), status["role"].as_str()), (Some(4), Some("leader")), "{status}");
-    let shown = stage.run_ok("seriatim admin status --endpoint d:7400").await;
+    let shown = runner.run_ok("seriatim admin status --endpoint d:7400").await;
     assert!(shown.contains("leader"), "{shown}");
     for (letter, node) in [('e', 5), ('f', 6)] {
         let line = format!(
             "seriatim node --cluster venue --id {node} --members 4=d:7400 --data-dir /var/lib/seriatim --listen \
              0.0.0.0:7400 --http-listen 0.0.0.0:7480 --advertise {letter}:7400"
         );
-        running.push(stage.spawn_line(letter, &line));
-        let joined = stage.run_ok(&format!("seriatim admin join {node} {letter}:7400 --endpoint d:7400")).await;
+        running.push(runner.spawn_line(letter, &line));
+        let joined = runner.run_ok(&format!("seriatim admin join {node} {letter}:7400 --endpoint d:7400")).await;
         assert_eq!(joined, format!("node {node} votes\n"));
-        stage.ready(letter).await;
+        runner.ready(letter).await;
     }
     let line = "seriatim validator --cluster venue --key-file validator.key --nodes d:7400,e:7400,f:7400 --listen \
                 0.0.0.0:7500 --http-listen 0.0.0.0:7580 --advertise d:7500";
-    running.push(stage.start('v', line).await);
+    running.push(runner.start('v', line).await);
     running
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_runbook_commands_restore_a_ledger() {
-    let mut stage = RunbookRunner::new(PAGE);
-    let mut old: Vec<RunningProcess> = stage.start_cluster(&[]).await.into();
+    let mut runner = RunbookRunner::new(PAGE);
+    let mut old: Vec<RunningProcess> = runner.start_cluster(&[]).await.into();
     // The runbook never takes a backup from node a, so node a must be the leader here.
-    let leader = "abc".find(stage.wait_for_leader("abc").await).unwrap();
+    let leader = "abc".find(runner.wait_for_leader("abc").await).unwrap();
     let mut letters = ['a', 'b', 'c'];
     letters.swap(0, leader);
-    let hosts: Vec<Host> = letters.iter().map(|letter| stage.hosts[letter].clone()).collect();
-    stage.hosts.extend("abc".chars().zip(hosts));
+    let hosts: Vec<Host> = letters.iter().map(|letter| runner.hosts[letter].clone()).collect();
+    runner.hosts.extend("abc".chars().zip(hosts));
     old.swap(0, leader);
 
-    let validator_key = stage.path("validator.key").display().to_string();
+    let validator_key = runner.path("validator.key").display().to_string();
     assert!(run(&["key", &validator_key]).await.status.success());
-    let admit = ["admin", "add-validator", "--key-file", &validator_key, "--endpoint", stage.grpc('a')];
+    let admit = ["admin", "add-validator", "--key-file", &validator_key, "--endpoint", runner.grpc('a')];
     super::roles::run_ok(&admit).await;
-    let nodes = "abc".chars().map(|letter| stage.grpc(letter).to_owned()).collect::<Vec<_>>().join(",");
-    let location = stage.hosts[&'v'].clone();
+    let nodes = "abc".chars().map(|letter| runner.grpc(letter).to_owned()).collect::<Vec<_>>().join(",");
+    let location = runner.hosts[&'v'].clone();
     let arguments =
         ["validator", "--cluster", LEDGER, "--key-file", &validator_key, "--nodes", &nodes, "--listen", &location.grpc];
     let arguments = [&arguments[..], &["--http-listen", &location.http]].concat();
-    let validator = stage.start_process("old-validator", arguments.into_iter().map(str::to_owned).collect()).await;
+    let validator = runner.start_process("old-validator", arguments.into_iter().map(str::to_owned).collect()).await;
 
-    let client = stage.client("abc");
+    let client = runner.client("abc");
     settle(&client, 1).await;
     let mut acknowledged = AcknowledgedOutcomes::new();
     for _ in 0..30 {
         acknowledged.push(commit_with_retries(&client, large_issue(&client, OUTPUTS_PER_ISSUE).await).await);
     }
     let large: BTreeSet<_> = acknowledged.iter().map(|(transaction, _)| transaction.id()).collect();
-    stage.download("curl -fsS http://a:7480/v1/heads/latest >head.json").await;
+    runner.download("curl -fsS http://a:7480/v1/heads/latest >head.json").await;
 
     let load = BackgroundLoad::start(client.clone());
     load.wait_for_progress().await;
-    let shown = stage.run_ok("seriatim admin status --endpoint b:7400").await;
+    let shown = runner.run_ok("seriatim admin status --endpoint b:7400").await;
     assert!(shown.contains("follower"), "{shown}");
     let killed = old.remove(1);
-    interrupt_backup(&mut stage, killed).await;
+    interrupt_backup(&mut runner, killed).await;
     // As the runbook advises, the next backup is taken from the other follower.
-    let (b, c) = (stage.hosts[&'b'].clone(), stage.hosts[&'c'].clone());
-    stage.hosts.extend([('b', c), ('c', b)]);
+    let (b, c) = (runner.hosts[&'b'].clone(), runner.hosts[&'c'].clone());
+    runner.hosts.extend([('b', c), ('c', b)]);
     load.wait_for_progress().await;
-    let printed = stage.run_ok("seriatim admin backup /backups/monday --endpoint b:7400").await;
+    let printed = runner.run_ok("seriatim admin backup /backups/monday --endpoint b:7400").await;
     load.wait_for_progress().await;
     acknowledged.extend(load.stop().await);
 
-    let manifest = fs::read(stage.path("backups/monday/manifest.json")).unwrap();
+    let manifest = fs::read(runner.path("backups/monday/manifest.json")).unwrap();
     let head = *node::backup::BackupManifest::read(&manifest).unwrap().head();
     assert!(printed.contains(&head.hash().to_string()), "{printed}");
     let (backed_up, lost): (AcknowledgedOutcomes, AcknowledgedOutcomes) =
@@ -199,15 +199,15 @@ async fn the_runbook_commands_restore_a_ledger() {
     drop(old);
     drop(validator);
     drop(client);
-    let verified = stage.run_ok("seriatim verify backup /backups/monday --cluster venue").await;
+    let verified = runner.run_ok("seriatim verify backup /backups/monday --cluster venue").await;
     assert!(
         verified.contains("match the head's digest") && verified.contains("used so far: 1, 2, 3"),
         "{verified}"
     );
-    stage.run_ok("seriatim verify backup /backups/monday --cluster venue --head head.json").await;
-    let mut new = restore(&mut stage, &head).await;
+    runner.run_ok("seriatim verify backup /backups/monday --cluster venue --head head.json").await;
+    let mut new = restore(&mut runner, &head).await;
 
-    let client = stage.client("def");
+    let client = runner.client("def");
     // Check the restored state before anything new is committed.
     let expected: usize = backed_up.iter().map(|(transaction, _)| outputs_of(transaction, &large)).sum();
     let balance = total_held(&client, &key(2).party(), asset(&key(1))).await;
@@ -228,12 +228,12 @@ async fn the_runbook_commands_restore_a_ledger() {
     settle(&client, 2).await;
     assert_eq!(total_held(&client, &key(12).party(), cash).await.0, 200);
     for letter in "def".chars() {
-        let node_client = stage.client(&letter.to_string());
+        let node_client = runner.client(&letter.to_string());
         let _committed = commit_with_retries(&node_client, issue(&node_client, &key(1), key(3).party(), 1).await).await;
     }
     let newest = client.head(Consistency::Linearizable).await.unwrap().head;
     for letter in "def".chars() {
-        let node_client = stage.client(&letter.to_string());
+        let node_client = runner.client(&letter.to_string());
         let node_head = with_timeout(node_client.head(Consistency::AtLeast(newest.size))).await.unwrap().head;
         assert_eq!((node_head.batch, node_head.hash()), (newest.batch, newest.hash()), "{letter}");
         let proof = node_client.consistency(head.size, newest.size).await.unwrap();
@@ -241,47 +241,50 @@ async fn the_runbook_commands_restore_a_ledger() {
         verify_consistency(head.size.get(), old, newest.size.get(), new, &proof.hashes).unwrap();
     }
 
-    assert!(run(&["key", stage.path("new.key").to_str().unwrap()]).await.status.success());
-    assert_eq!(stage.run_ok("seriatim admin add-validator --key-file new.key --endpoint d:7400").await, "1 added\n");
-    let members = stage.run_ok("seriatim admin members --endpoint d:7400").await;
+    assert!(run(&["key", runner.path("new.key").to_str().unwrap()]).await.status.success());
+    assert_eq!(
+        runner.run_ok("seriatim admin add-validator --key-file new.key --endpoint d:7400").await,
+        "1 added\n"
+    );
+    let members = runner.run_ok("seriatim admin members --endpoint d:7400").await;
     assert_eq!(members.lines().count(), 1 + 3, "{members}");
-    stage.run_ok("seriatim admin backup /backups/new --endpoint e:7400").await;
-    let location = stage.path("backups/new");
+    runner.run_ok("seriatim admin backup /backups/new --endpoint e:7400").await;
+    let location = runner.path("backups/new");
     let verified = run(&["verify", "backup", location.to_str().unwrap(), "--cluster", LEDGER]).await;
     assert!(verified.status.success(), "{}", stderr_text(&verified));
 
     // the ledger survives the loss of the node to which it was restored
     drop(new.remove(0));
-    let rest = stage.client("ef");
+    let rest = runner.client("ef");
     let _committed = commit_with_retries(&rest, issue(&rest, &key(1), key(3).party(), 1).await).await;
-    stage.all_ran_in(SECTIONS);
+    runner.assert_all_ran_in(SECTIONS);
 }
 
-fn start_backup(stage: &RunbookRunner, letter: char, bytes_per_second: &str) -> (Child, PathBuf) {
-    let location = stage.path(&format!("backups/{letter}"));
+fn start_backup(runner: &RunbookRunner, letter: char, bytes_per_second: &str) -> (Child, PathBuf) {
+    let location = runner.path(&format!("backups/{letter}"));
     let mut command = Command::new(BINARY);
-    command.args(["admin", "backup", location.to_str().unwrap(), "--endpoint", stage.grpc(letter)]);
+    command.args(["admin", "backup", location.to_str().unwrap(), "--endpoint", runner.grpc(letter)]);
     command.args(["--bytes-per-second", bytes_per_second]).stdout(Stdio::piped()).stderr(Stdio::piped());
     (command.spawn().unwrap(), location)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killing_the_leader_interrupts_only_the_backup_that_it_sends() {
-    let stage = RunbookRunner::new(PAGE);
-    let mut nodes: BTreeMap<char, RunningProcess> = "abc".chars().zip(stage.start_cluster(&[]).await).collect();
-    let leader = stage.wait_for_leader("abc").await;
+    let runner = RunbookRunner::new(PAGE);
+    let mut nodes: BTreeMap<char, RunningProcess> = "abc".chars().zip(runner.start_cluster(&[]).await).collect();
+    let leader = runner.wait_for_leader("abc").await;
     let follower = nodes.keys().copied().find(|letter| *letter != leader).unwrap();
-    let client = stage.client("abc");
+    let client = runner.client("abc");
     for _ in 0..20 {
         let _committed = commit_with_retries(&client, large_issue(&client, OUTPUTS_PER_ISSUE).await).await;
     }
-    let head_file = stage.path("head.json");
-    let head = eventually(|| async { http_get(&stage.hosts[&follower].http, "/v1/heads/latest") }).await;
+    let head_file = runner.path("head.json");
+    let head = eventually(|| async { http_get(&runner.hosts[&follower].http, "/v1/heads/latest") }).await;
     fs::write(&head_file, head).unwrap();
 
     let load = BackgroundLoad::start(client.clone());
     load.wait_for_progress().await;
-    let backup_processes = [start_backup(&stage, leader, "65536"), start_backup(&stage, follower, "1048576")];
+    let backup_processes = [start_backup(&runner, leader, "65536"), start_backup(&runner, follower, "1048576")];
     for (_, location) in &backup_processes {
         let files = location.join("files");
         eventually(|| async { fs::read_dir(&files).is_ok_and(|mut files| files.next().is_some()).then_some(()) }).await;
@@ -305,8 +308,8 @@ async fn killing_the_leader_interrupts_only_the_backup_that_it_sends() {
     assert!(verified.status.success(), "{}", stderr_text(&verified));
     // One of the remaining nodes is now the leader. Each must send a backup at full speed under the same load.
     for letter in nodes.keys() {
-        let location = stage.path(&format!("backups/{letter}-again"));
-        let output = run(&["admin", "backup", location.to_str().unwrap(), "--endpoint", stage.grpc(*letter)]).await;
+        let location = runner.path(&format!("backups/{letter}-again"));
+        let output = run(&["admin", "backup", location.to_str().unwrap(), "--endpoint", runner.grpc(*letter)]).await;
         assert!(output.status.success(), "{}", stderr_text(&output));
         load.wait_for_progress().await;
         let verified = seriatim(verify(&location).to_vec()).await;

@@ -18,9 +18,9 @@ const PAGE: &str = include_str!("../../../../docs/runbooks/backup-and-restore.md
 const SECTIONS: &[&str] = &["Back up continuously", "Restore from a repository"];
 const BACKUPS_RUN_COMMAND: &str = "seriatim backups run /backups/venue --key-file backup.key --every 6h --log-every 10s --keep 30days --endpoint b:7400,c:7400";
 
-async fn three_nodes(stage: &RunbookRunner) -> Vec<RunningProcess> {
-    let nodes = stage.start_cluster(&[]).await.into();
-    stage.wait_for_leader("abc").await;
+async fn three_nodes(runner: &RunbookRunner) -> Vec<RunningProcess> {
+    let nodes = runner.start_cluster(&[]).await.into();
+    runner.wait_for_leader("abc").await;
     nodes
 }
 
@@ -34,8 +34,8 @@ async fn commit_some(client: &Client, outcomes: &mut AcknowledgedOutcomes) -> He
 }
 
 /// Runs a command with `--json` and returns its output. The command must fail if and only if the output names a fault.
-async fn run_json(stage: &RunbookRunner, line: &str) -> Value {
-    let command = stage.command(line.split(' ').chain(["--json"]).map(str::to_owned).collect());
+async fn run_json(runner: &RunbookRunner, line: &str) -> Value {
+    let command = runner.command(line.split(' ').chain(["--json"]).map(str::to_owned).collect());
     let output = with_timeout(tokio::process::Command::from(command).kill_on_drop(true).output()).await.unwrap();
     let printed: Value =
         serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{line}: {}", stderr_text(&output)));
@@ -44,9 +44,9 @@ async fn run_json(stage: &RunbookRunner, line: &str) -> Value {
 }
 
 /// Waits until the metrics say that this head can be restored.
-async fn wait_until_backed_up(stage: &RunbookRunner, head: &Head) {
+async fn wait_until_backed_up(runner: &RunbookRunner, head: &Head) {
     let batch = || {
-        let metrics = String::from_utf8(http_get(&stage.hosts[&'v'].http, "/metrics")?).unwrap();
+        let metrics = String::from_utf8(http_get(&runner.hosts[&'v'].http, "/metrics")?).unwrap();
         metrics.lines().find_map(|line| line.strip_prefix("seriatim_backup_batch ")?.parse::<u64>().ok())
     };
     eventually(|| async { batch().filter(|batch| *batch >= head.batch) }).await;
@@ -59,61 +59,61 @@ fn objects(directory: &Path) -> Vec<PathBuf> {
 }
 
 /// Starts node 4, which has been restored on host `d`.
-async fn start_restored(stage: &RunbookRunner) -> RunningProcess {
-    let host = &stage.hosts[&'d'];
+async fn start_restored(runner: &RunbookRunner) -> RunningProcess {
+    let host = &runner.hosts[&'d'];
     let node = format!(
         "node --cluster venue --id 4 --data-dir {} --listen {} --http-listen {}",
         host.data.display(),
         host.grpc,
         host.http
     );
-    let node = stage.spawn("restored", node.split(' ').map(str::to_owned).collect());
-    stage.ready('d').await;
+    let node = runner.spawn("restored", node.split(' ').map(str::to_owned).collect());
+    runner.ready('d').await;
     node
 }
 
 /// Follows the runbook with a repository at `location`, whose objects are stored in `backups/venue`.
-async fn follow_runbook(mut stage: RunbookRunner, location: &str) {
-    let key_file = stage.path("backup.key").display().to_string();
-    stage.replacements.extend([("backup.key", key_file.clone()), ("--log-every 10s", "--log-every 1s".to_owned())]);
-    stage.environment.push(("SERIATIM_HTTP_LISTEN", stage.hosts[&'v'].http.clone()));
-    let mut nodes = three_nodes(&stage).await;
+async fn follow_runbook(mut runner: RunbookRunner, location: &str) {
+    let key_file = runner.path("backup.key").display().to_string();
+    runner.replacements.extend([("backup.key", key_file.clone()), ("--log-every 10s", "--log-every 1s".to_owned())]);
+    runner.environment.push(("SERIATIM_HTTP_LISTEN", runner.hosts[&'v'].http.clone()));
+    let mut nodes = three_nodes(&runner).await;
     let (client, mut surviving, mut lost) =
-        (stage.client("abc"), AcknowledgedOutcomes::new(), AcknowledgedOutcomes::new());
-    stage.run_ok("seriatim key backup.key").await;
+        (runner.client("abc"), AcknowledgedOutcomes::new(), AcknowledgedOutcomes::new());
+    runner.run_ok("seriatim key backup.key").await;
     let first = commit_some(&client, &mut surviving).await;
-    let running = stage.start('v', BACKUPS_RUN_COMMAND).await;
-    wait_until_backed_up(&stage, &first).await;
-    let second = format!("backups run {location} --once --key-file {key_file} --endpoint {}", stage.grpc('a'));
-    assert_eq!(run_json(&stage, &second).await["fault"], "SecondWriter");
+    let running = runner.start('v', BACKUPS_RUN_COMMAND).await;
+    wait_until_backed_up(&runner, &first).await;
+    let second = format!("backups run {location} --once --key-file {key_file} --endpoint {}", runner.grpc('a'));
+    assert_eq!(run_json(&runner, &second).await["fault"], "SecondWriter");
 
     // Kill the backup process, and the first node in its endpoint list.
     drop((running, nodes.remove(1)));
     let recovery_point = commit_some(&client, &mut surviving).await;
-    let running = stage.start('v', BACKUPS_RUN_COMMAND).await;
+    let running = runner.start('v', BACKUPS_RUN_COMMAND).await;
     let last = commit_some(&client, &mut lost).await;
-    wait_until_backed_up(&stage, &last).await;
+    wait_until_backed_up(&runner, &last).await;
     running.stop().await;
     drop(nodes);
-    assert_eq!(objects(&stage.path("backups/venue/writers")).len(), 1);
+    assert_eq!(objects(&runner.path("backups/venue/writers")).len(), 1);
 
-    let listed = stage.run_ok("seriatim backups list /backups/venue --key-file backup.key").await;
+    let listed = runner.run_ok("seriatim backups list /backups/venue --key-file backup.key").await;
     assert!(listed.lines().count() == 3 && listed.contains(&format!("to batch {} ", last.batch)), "{listed}");
-    let verified = stage.run_ok("seriatim verify backup /backups/venue --key-file backup.key --cluster venue").await;
+    let verified = runner.run_ok("seriatim verify backup /backups/venue --key-file backup.key --cluster venue").await;
     assert!(verified.contains(&last.hash().to_string()), "{verified}");
-    assert_eq!(run_json(&stage, &format!("backups list {location}")).await["fault"], "WrongKey");
-    for object in objects(&stage.path("backups/venue/log")) {
+    assert_eq!(run_json(&runner, &format!("backups list {location}")).await["fault"], "WrongKey");
+    for object in objects(&runner.path("backups/venue/log")) {
         assert!(!fs::read(object).unwrap().windows(32).any(|bytes| bytes == last.log_root.as_bytes()));
     }
 
     let time = UNIX_EPOCH + Duration::from_millis(recovery_point.log_time.unix_millis());
-    stage.replacements.push(("2026-12-24T17:30:00Z", humantime::format_rfc3339_millis(time).to_string()));
+    runner.replacements.push(("2026-12-24T17:30:00Z", humantime::format_rfc3339_millis(time).to_string()));
     let line = "seriatim restore /backups/venue --key-file backup.key --until 2026-12-24T17:30:00Z --cluster venue --id 4 \
                 --advertise d:7400 --data-dir /var/lib/seriatim";
-    let restored = stage.run_ok(line).await;
+    let restored = runner.run_ok(line).await;
     assert!(restored.contains(&recovery_point.hash().to_string()), "{restored}");
-    let _node = start_restored(&stage).await;
-    let client = stage.client("d");
+    let _node = start_restored(&runner).await;
+    let client = runner.client("d");
     assert_outcomes_unchanged(&client, &surviving).await;
     for (transaction, _) in &lost {
         assert_eq!(
@@ -123,18 +123,18 @@ async fn follow_runbook(mut stage: RunbookRunner, location: &str) {
     }
     // the old repository refuses the new history, while it is shorter and when it is longer
     for _ in 0..2 {
-        let again = format!("backups run {location} --key-file {key_file} --endpoint {}", stage.grpc('d'));
-        assert_eq!(run_json(&stage, &again).await["fault"], "Forked");
+        let again = format!("backups run {location} --key-file {key_file} --endpoint {}", runner.grpc('d'));
+        assert_eq!(run_json(&runner, &again).await["fault"], "Forked");
         commit_some(&client, &mut surviving).await;
     }
-    stage.all_ran_in(SECTIONS);
+    runner.assert_all_ran_in(SECTIONS);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_point_in_time_between_snapshots_is_restored_from_a_directory() {
-    let stage = RunbookRunner::new(PAGE);
-    let location = stage.path("backups/venue").display().to_string();
-    follow_runbook(stage, &location).await;
+    let runner = RunbookRunner::new(PAGE);
+    let location = runner.path("backups/venue").display().to_string();
+    follow_runbook(runner, &location).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -145,11 +145,11 @@ async fn a_point_in_time_between_snapshots_is_restored_from_an_s3_server() {
         command.args(["serve", "s3", "--auth-key", "tester,secret"]).args(arguments);
         command
     };
-    let mut stage = RunbookRunner::new(PAGE);
-    let address = stage.hosts[&'f'].http.clone();
-    fs::create_dir(stage.path("backups")).unwrap();
+    let mut runner = RunbookRunner::new(PAGE);
+    let address = runner.hosts[&'f'].http.clone();
+    fs::create_dir(runner.path("backups")).unwrap();
     let _server =
-        ChildProcess::logged(serve(&["--addr", &address]).arg(stage.path("")), &stage.path("s3.log")).unwrap();
+        ChildProcess::logged(serve(&["--addr", &address]).arg(runner.path("")), &runner.path("s3.log")).unwrap();
     eventually(|| async { std::net::TcpStream::connect(&address).ok() }).await;
     let url = format!("http://{address}");
     let settings = [
@@ -158,34 +158,34 @@ async fn a_point_in_time_between_snapshots_is_restored_from_an_s3_server() {
         ("AWS_ACCESS_KEY_ID", "tester"),
         ("AWS_SECRET_ACCESS_KEY", "secret"),
     ];
-    stage.environment.extend(settings.map(|(name, value)| (name, value.to_owned())));
-    stage.replacements.push(("/backups/venue", "s3://backups/venue".to_owned()));
-    follow_runbook(stage, "s3://backups/venue").await;
+    runner.environment.extend(settings.map(|(name, value)| (name, value.to_owned())));
+    runner.replacements.push(("/backups/venue", "s3://backups/venue".to_owned()));
+    follow_runbook(runner, "s3://backups/venue").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshots_share_files_expire_and_report_corruption() {
-    let stage = RunbookRunner::new(PAGE);
-    let _nodes = three_nodes(&stage).await;
-    let (client, directory) = (stage.client("a"), stage.path("repository"));
+    let runner = RunbookRunner::new(PAGE);
+    let _nodes = three_nodes(&runner).await;
+    let (client, directory) = (runner.client("a"), runner.path("repository"));
     let back_up = async |keep: &str| {
         let head = commit_some(&client, &mut AcknowledgedOutcomes::new()).await;
         (
             head.batch,
             run_json(
-                &stage,
-                &format!("backups run {} --once --keep {keep} --endpoint {}", directory.display(), stage.grpc('a')),
+                &runner,
+                &format!("backups run {} --once --keep {keep} --endpoint {}", directory.display(), runner.grpc('a')),
             )
             .await,
         )
     };
     let verify = async |batch: u64| {
         run_json(
-            &stage,
+            &runner,
             &format!(
                 "verify backup {} --until {batch} --scratch {}",
                 directory.display(),
-                stage.path("scratch").display()
+                runner.path("scratch").display()
             ),
         )
         .await
@@ -219,7 +219,7 @@ async fn snapshots_share_files_expire_and_report_corruption() {
     // A corrupt snapshot does not stop later backups, and an older snapshot restores the same ledger as a newer one.
     fs::write(&objects(&directory.join("snapshots"))[0], []).unwrap();
     let ((sixth, _), (seventh, _)) = (back_up("1day").await, back_up("1day").await);
-    let verified = run_json(&stage, &format!("verify backup {} --snapshot {sixth}", directory.display())).await;
+    let verified = run_json(&runner, &format!("verify backup {} --snapshot {sixth}", directory.display())).await;
     assert_eq!(verified["head"], verify(seventh).await["head"]);
 
     // a hole after the newest snapshot is filled
@@ -231,64 +231,64 @@ async fn snapshots_share_files_expire_and_report_corruption() {
     assert_eq!(verify(eighth).await["valid"], true);
 
     fs::remove_file(directory.join("repository.json")).unwrap();
-    assert_eq!(run_json(&stage, &format!("verify backup {}", directory.display())).await["fault"], "NoRepository");
-    assert_eq!(run_json(&stage, "backups run s3:bucket/venue --once").await["fault"], "Location");
+    assert_eq!(run_json(&runner, &format!("verify backup {}", directory.display())).await["fault"], "NoRepository");
+    assert_eq!(run_json(&runner, "backups run s3:bucket/venue --once").await["fault"], "Location");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backups_continue_after_a_pruning_gap_and_report_the_missing_range() {
-    let mut stage = RunbookRunner::new(PAGE);
-    stage.environment.push(("SERIATIM_HTTP_LISTEN", stage.hosts[&'v'].http.clone()));
-    let _nodes = three_nodes(&stage).await;
-    let (directory, node) = (stage.path("repository").display().to_string(), stage.grpc('a'));
-    run_json(&stage, &format!("admin keep-history 10s --endpoint {node}")).await;
+    let mut runner = RunbookRunner::new(PAGE);
+    runner.environment.push(("SERIATIM_HTTP_LISTEN", runner.hosts[&'v'].http.clone()));
+    let _nodes = three_nodes(&runner).await;
+    let (directory, node) = (runner.path("repository").display().to_string(), runner.grpc('a'));
+    run_json(&runner, &format!("admin keep-history 10s --endpoint {node}")).await;
     let run = format!("backups run {directory} --log-every 1s --endpoint {node}");
-    let before = run_json(&stage, &format!("{run} --once")).await["batch"].as_u64().unwrap();
-    let client = stage.client_with_validity("a", Duration::from_secs(9));
+    let before = run_json(&runner, &format!("{run} --once")).await["batch"].as_u64().unwrap();
+    let client = runner.client_with_validity("a", Duration::from_secs(9));
     let head = eventually(|| async {
         let head = commit_some(&client, &mut AcknowledgedOutcomes::new()).await;
-        (stage.status('a').await["earliest_batch"].as_u64() > Some(before + 2)).then_some(head)
+        (runner.status('a').await["earliest_batch"].as_u64() > Some(before + 2)).then_some(head)
     })
     .await;
-    let _running = stage.start_process("backups", run.split(' ').map(str::to_owned).collect()).await;
-    wait_until_backed_up(&stage, &head).await;
+    let _running = runner.start_process("backups", run.split(' ').map(str::to_owned).collect()).await;
+    wait_until_backed_up(&runner, &head).await;
     assert_eq!(
-        run_json(&stage, &format!("backups list {directory}")).await["restorable"].as_array().unwrap().len(),
+        run_json(&runner, &format!("backups list {directory}")).await["restorable"].as_array().unwrap().len(),
         2
     );
     assert_eq!(
-        run_json(&stage, &format!("verify backup {directory} --until {}", before + 1)).await["fault"],
+        run_json(&runner, &format!("verify backup {directory} --until {}", before + 1)).await["fault"],
         "NotCovered"
     );
-    assert_eq!(run_json(&stage, &format!("verify backup {directory}")).await["head"]["batch"], head.batch);
+    assert_eq!(run_json(&runner, &format!("verify backup {directory}")).await["head"]["batch"], head.batch);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restored_cluster_among_the_endpoints_is_skipped_and_unfinished_uploads_are_removed() {
-    let stage = RunbookRunner::new(PAGE);
-    let _nodes = three_nodes(&stage).await;
-    let (client, directory) = (stage.client("a"), stage.path("repository"));
-    let (location, old, new) = (directory.display(), stage.grpc('a'), stage.grpc('d'));
+    let runner = RunbookRunner::new(PAGE);
+    let _nodes = three_nodes(&runner).await;
+    let (client, directory) = (runner.client("a"), runner.path("repository"));
+    let (location, old, new) = (directory.display(), runner.grpc('a'), runner.grpc('d'));
     commit_some(&client, &mut AcknowledgedOutcomes::new()).await;
-    run_json(&stage, &format!("backups run {location} --once --endpoint {old}")).await;
-    let data = stage.hosts[&'d'].data.display();
-    run_json(&stage, &format!("restore {location} --cluster venue --id 4 --advertise {new} --data-dir {data}")).await;
+    run_json(&runner, &format!("backups run {location} --once --endpoint {old}")).await;
+    let data = runner.hosts[&'d'].data.display();
+    run_json(&runner, &format!("restore {location} --cluster venue --id 4 --advertise {new} --data-dir {data}")).await;
     assert!(objects(&directory.join("readers")).is_empty(), "a reader removes its pin");
     commit_some(&client, &mut AcknowledgedOutcomes::new()).await;
-    run_json(&stage, &format!("backups run {location} --once --endpoint {old}")).await;
-    let _successor = start_restored(&stage).await;
+    run_json(&runner, &format!("backups run {location} --once --endpoint {old}")).await;
+    let _successor = start_restored(&runner).await;
     for _ in 0..3 {
-        commit_some(&stage.client("d"), &mut AcknowledgedOutcomes::new()).await;
+        commit_some(&runner.client("d"), &mut AcknowledgedOutcomes::new()).await;
     }
 
     let unfinished = ["chunks/00-0#1", "log/1-2#2", "repository.json#1"].map(|name| directory.join(name));
     let notes = directory.join("notes#1");
     unfinished.iter().chain([&notes]).for_each(|file| fs::write(file, "half").unwrap());
     let head = commit_some(&client, &mut AcknowledgedOutcomes::new()).await;
-    run_json(&stage, &format!("backups run {location} --once --endpoint {new},{old}")).await;
+    run_json(&runner, &format!("backups run {location} --once --endpoint {new},{old}")).await;
     assert!(notes.exists() && !unfinished.iter().any(|file| file.exists()));
     assert_eq!(
-        run_json(&stage, &format!("backups run {location} --once --endpoint {new}")).await["fault"],
+        run_json(&runner, &format!("backups run {location} --once --endpoint {new}")).await["fault"],
         "Forked"
     );
 
@@ -296,7 +296,7 @@ async fn a_restored_cluster_among_the_endpoints_is_skipped_and_unfinished_upload
     fs::remove_dir(directory.join("readers")).unwrap();
     fs::write(directory.join("readers"), []).unwrap();
     assert_eq!(
-        run_json(&stage, &format!("verify backup {location}")).await["head"]["hash"],
+        run_json(&runner, &format!("verify backup {location}")).await["head"]["hash"],
         head.hash().to_string()
     );
 }

@@ -10,19 +10,19 @@ use super::clients::eventually;
 use super::runner::{RunbookRunner, RunningProcess, run, stderr_text};
 
 struct Deployment {
-    stage: RunbookRunner,
+    runner: RunbookRunner,
     directory: String,
     endpoints: String,
 }
 
 impl Deployment {
     async fn new(options: &[&str]) -> Self {
-        let stage = RunbookRunner::new("");
-        let directory = stage.path("venue").display().to_string();
-        let endpoints = ['a', 'b', 'c'].map(|host| stage.grpc(host)).join(",");
+        let runner = RunbookRunner::new("");
+        let directory = runner.path("venue").display().to_string();
+        let endpoints = ['a', 'b', 'c'].map(|host| runner.grpc(host)).join(",");
         let init = ["init", &directory, "--platform", "package", "--hosts", "a,b,c"];
         expect_success(run(&[&init, options].concat()).await);
-        Self { stage, directory, endpoints }
+        Self { runner, directory, endpoints }
     }
 
     /// Starts a process with the certificate of this name among a host's files.
@@ -34,11 +34,11 @@ impl Deployment {
             format!("--tls-key={}", file(&format!("{certificate}.key"))),
         ];
         let arguments = arguments.iter().map(|it| it.replace("/etc/seriatim/", &file("")));
-        self.stage.spawn(name, arguments.chain(tls).collect())
+        self.runner.spawn(name, arguments.chain(tls).collect())
     }
 
     fn spawn_node(&self, host: char) -> RunningProcess {
-        let node_host = &self.stage.hosts[&host];
+        let node_host = &self.runner.hosts[&host];
         let members: Vec<String> = (1..).zip(self.endpoints.split(',')).map(|(id, it)| format!("{id}={it}")).collect();
         let (members, data) = (members.join(","), node_host.data.display().to_string());
         let arguments = [
@@ -51,11 +51,11 @@ impl Deployment {
 
     fn spawn_prover(&self, host: char) -> RunningProcess {
         let name = format!("prover-{host}");
-        let [data, archive] = [name.as_str(), "repository"].map(|it| self.stage.path(it).display().to_string());
+        let [data, archive] = [name.as_str(), "repository"].map(|it| self.runner.path(it).display().to_string());
         let key = format!("{}/hosts/a/backup.key", self.directory);
         // the ports of two hosts that run no node
         let [listen_address, peer] =
-            if host == 'a' { ['d', 'e'] } else { ['e', 'd'] }.map(|it| self.stage.hosts[&it].http.as_str());
+            if host == 'a' { ['d', 'e'] } else { ['e', 'd'] }.map(|it| self.runner.hosts[&it].http.as_str());
         let storage = format!("{}/hosts/a/archive.env", self.directory);
         let arguments = [
             &["prover", "--config", "/etc/seriatim/prover.toml", "--key-file", "/etc/seriatim/prover-signing.key"][..],
@@ -66,7 +66,7 @@ impl Deployment {
     }
 
     fn spawn_backups(&self) -> RunningProcess {
-        let repository = self.stage.path("repository").display().to_string();
+        let repository = self.runner.path("repository").display().to_string();
         let arguments = [
             &["backups", "run", &repository, "--key-file", "/etc/seriatim/backup.key"][..],
             &["--endpoint", &self.endpoints, "--http-listen", "127.0.0.1:0", "--keep-log", "forever"],
@@ -76,7 +76,7 @@ impl Deployment {
 
     /// Runs a command through one node only, as with a forwarded port.
     async fn command(&self, command: &str, options: &[&str]) -> Output {
-        run(&[&[command, &self.directory, "--endpoint", self.stage.grpc('a'), "--json"], options].concat()).await
+        run(&[&[command, &self.directory, "--endpoint", self.runner.grpc('a'), "--json"], options].concat()).await
     }
 
     /// The checks that fail, or `None` if the cluster could not be checked.
@@ -94,7 +94,7 @@ impl Deployment {
     }
 
     async fn sign(&self, governor: &str) {
-        let (file, key) = (format!("{}/appoint.txt", self.directory), self.stage.path(governor));
+        let (file, key) = (format!("{}/appoint.txt", self.directory), self.runner.path(governor));
         expect_success(run(&["admin", "sign", &file, "--key-file", key.to_str().unwrap(), "--yes"]).await);
     }
 
@@ -108,7 +108,7 @@ impl Deployment {
     async fn choose_governors(&self, names: [&str; 3]) {
         let mut keys = Vec::new();
         for name in names {
-            keys.push(expect_success(run(&["key", self.stage.path(name).to_str().unwrap()]).await));
+            keys.push(expect_success(run(&["key", self.runner.path(name).to_str().unwrap()]).await));
         }
         expect_success(run(&["init", &self.directory, "--governors", &keys.join(",")]).await);
     }
@@ -176,10 +176,10 @@ async fn a_cluster_from_init_is_ready_only_with_signatures_backups_and_every_nod
     );
 
     // the offline copy has the period that was never applied
-    let rebuilt = site.stage.path("rebuilt");
+    let rebuilt = site.runner.path("rebuilt");
     fs::create_dir(&rebuilt).unwrap();
     std::os::unix::fs::symlink(format!("{}/offline", site.directory), rebuilt.join("offline")).unwrap();
-    let init = ["init", rebuilt.to_str().unwrap(), "--endpoint", site.stage.grpc('a')];
+    let init = ["init", rebuilt.to_str().unwrap(), "--endpoint", site.runner.grpc('a')];
     let summary = expect_success(run(&[&init[..], &["--rebuild"]].concat()).await);
     assert!(summary.contains("nodes: 30days") && !summary.contains("does not list"), "{summary}");
     expect_success(run(&[&init[..], &["--finish"]].concat()).await);
@@ -218,11 +218,11 @@ async fn declined_protections_are_reported_as_accepted() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_that_formed_with_an_old_protocol_is_raised_before_it_is_hardened() {
     let mut site = Deployment::new(&["--no-governors", "--no-backups", "--no-prover"]).await;
-    site.stage.limit_protocol(Some("4"));
+    site.runner.limit_protocol(Some("4"));
     let old = ['a', 'b', 'c'].map(|host| site.spawn_node(host));
     site.wait_until_failing("retention").await;
     drop(old);
-    site.stage.limit_protocol(None);
+    site.runner.limit_protocol(None);
     let _nodes = ['a', 'b', 'c'].map(|host| site.spawn_node(host));
     site.wait_until_failing("retention health").await;
     expect_success(site.command("init", &["--finish"]).await);

@@ -16,73 +16,77 @@ async fn run_line(line: String) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-fn addresses(stage: &RunbookRunner, hosts: [char; 3]) -> String {
-    hosts.map(|host| stage.grpc(host)).join(",")
+fn addresses(runner: &RunbookRunner, hosts: [char; 3]) -> String {
+    hosts.map(|host| runner.grpc(host)).join(",")
 }
 
 /// Backs a governed cluster up into a directory, and from another node into a repository. Returns both. As in the package
 /// guide, the cluster requires two certificates and its nodes are the only validators.
-async fn back_up_and_kill_cluster(stage: &RunbookRunner) -> [String; 2] {
-    let _old = stage.start_cluster(&["--validators", &addresses(stage, ['a', 'b', 'c'])]).await;
-    let governors = [public_key(stage, "ann.key").await, public_key(stage, "bob.key").await].join(",");
-    admin_ok(stage, &format!("appoint-governors {governors} --required 2 --prepare appoint.txt")).await;
-    admin_ok(stage, "require-certificates 2 --prepare appoint.txt").await;
-    sign(stage, "appoint.txt", &["ann", "bob"]).await;
-    admin_ok(stage, "submit appoint.txt").await;
-    commit_sample_transaction(&stage.client("abc")).await;
-    assert_same_ledger(stage, "abc").await;
-    let [plain, repository] = ["plain", "repository"].map(|name| stage.path(name).display().to_string());
-    run_line(format!("admin backup {plain} --endpoint {}", stage.grpc('b'))).await;
-    run_line(format!("backups run {repository} --once --endpoint {}", stage.grpc('c'))).await;
+async fn back_up_and_kill_cluster(runner: &RunbookRunner) -> [String; 2] {
+    let _old = runner.start_cluster(&["--validators", &addresses(runner, ['a', 'b', 'c'])]).await;
+    let governors = [public_key(runner, "ann.key").await, public_key(runner, "bob.key").await].join(",");
+    admin_ok(runner, &format!("appoint-governors {governors} --required 2 --prepare appoint.txt")).await;
+    admin_ok(runner, "require-certificates 2 --prepare appoint.txt").await;
+    sign(runner, "appoint.txt", &["ann", "bob"]).await;
+    admin_ok(runner, "submit appoint.txt").await;
+    commit_sample_transaction(&runner.client("abc")).await;
+    assert_same_ledger(runner, "abc").await;
+    let [plain, repository] = ["plain", "repository"].map(|name| runner.path(name).display().to_string());
+    run_line(format!("admin backup {plain} --endpoint {}", runner.grpc('b'))).await;
+    run_line(format!("backups run {repository} --once --endpoint {}", runner.grpc('c'))).await;
     [plain, repository]
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_runbook_commands_restore_a_governed_ledger() {
-    let mut stage = RunbookRunner::new(PAGE);
+    let mut runner = RunbookRunner::new(PAGE);
     for file in ["ann.key", "bob.key", "restore.txt"] {
-        stage.replacements.push((file, stage.path(file).display().to_string()));
+        runner.replacements.push((file, runner.path(file).display().to_string()));
     }
-    let [plain, repository] = back_up_and_kill_cluster(&stage).await;
+    let [plain, repository] = back_up_and_kill_cluster(&runner).await;
     let verified: Value = serde_json::from_str(&run_line(format!("verify backup {plain} --json")).await).unwrap();
     let state = verified["state"].as_str().unwrap().to_owned();
     assert!(run_line(format!("verify backup {repository}")).await.contains(&state));
 
-    let d = stage.hosts[&'d'].clone();
+    let d = runner.hosts[&'d'].clone();
     let node = format!("--cluster {LEDGER} --id 4 --advertise {} --data-dir {}", d.grpc, d.data.display());
     assert!(run_line(format!("restore {repository} {node} --hold")).await.contains(&format!("--accept-state {state}")));
-    let validators = addresses(&stage, ['d', 'e', 'f']);
+    let validators = addresses(&runner, ['d', 'e', 'f']);
     let line = format!("node {node} --validators {validators} --listen {} --http-listen {}", d.grpc, d.http);
-    let _d = stage.spawn("d", line.split(' ').map(str::to_owned).collect());
-    eventually(|| async { (stage.http_status('d').await["health"] == "awaiting the governors").then_some(()) }).await;
+    let _d = runner.spawn("d", line.split(' ').map(str::to_owned).collect());
+    eventually(|| async { (runner.http_status('d').await["health"] == "awaiting the governors").then_some(()) }).await;
     assert!(http_get(&d.http, "/health/ready").is_none());
 
-    stage.replacements.push(("STATE", state.to_uppercase()));
+    runner.replacements.push(("STATE", state.to_uppercase()));
     let _others = [('e', "5 --members 4=d:7400 --accept-state STATE"), ('f', "6 --members 4=d:7400,5=e:7400 --governed")].map(
         |(host, settings)| {
             let line = format!(
                 "seriatim node --cluster venue --id {settings} --data-dir /var/lib/seriatim --listen 0.0.0.0:7400 --http-listen \
                  0.0.0.0:7480 --advertise {host}:7400 --validators d:7400,e:7400,f:7400"
             );
-            stage.spawn_line(host, &line)
+            runner.spawn_line(host, &line)
         },
     );
     for host in ['e', 'f'] {
-        stage.http_status(host).await;
+        runner.http_status(host).await;
     }
     let without_join =
-        format!("admin approve-restore --prepare {} --endpoint {}", stage.path("restore.txt").display(), d.grpc);
+        format!("admin approve-restore --prepare {} --endpoint {}", runner.path("restore.txt").display(), d.grpc);
     let refused = stderr_text(&seriatim(without_join.split(' ').map(str::to_owned).collect()).await);
     assert!(refused.contains("requires 2 validator keys, but only 1") && refused.contains("--join"), "{refused}");
-    let description = stage
+    let description = runner
         .run_ok("seriatim admin approve-restore --join 5=e:7400,6=f:7400 --prepare restore.txt --endpoint d:7400")
         .await;
     assert!(description.contains(&state), "{description}");
     // `join --prepare` can still extend an approval, as in earlier releases
-    let file = stage.path("extended.txt").display().to_string();
-    run_line(format!("admin approve-restore --join 5={} --prepare {file} --endpoint {}", stage.grpc('e'), d.grpc))
-        .await;
-    let extended = run_line(format!("admin join 6 {} --prepare {file} --endpoint {}", stage.grpc('f'), d.grpc)).await;
+    let file = runner.path("extended.txt").display().to_string();
+    run_line(format!(
+        "admin approve-restore --join 5={} --prepare {file} --endpoint {}",
+        runner.grpc('e'),
+        d.grpc
+    ))
+    .await;
+    let extended = run_line(format!("admin join 6 {} --prepare {file} --endpoint {}", runner.grpc('f'), d.grpc)).await;
     assert!(extended.contains("node 5") && extended.contains("node 6"), "{extended}");
     for line in [
         "sign restore.txt --key-file ann.key",
@@ -91,14 +95,14 @@ async fn the_runbook_commands_restore_a_governed_ledger() {
         "join 5 e:7400 --endpoint d:7400",
         "join 6 f:7400 --endpoint d:7400",
     ] {
-        stage.run_ok(&format!("seriatim admin {line}")).await;
+        runner.run_ok(&format!("seriatim admin {line}")).await;
     }
-    let log = std::fs::read_to_string(stage.path("d.log")).unwrap();
+    let log = std::fs::read_to_string(runner.path("d.log")).unwrap();
     assert!(log.contains("approves a restore to batch") && !log.contains("RemoveProvers"), "{log}");
-    stage.wait_for_leader("def").await;
-    assert_eq!(stage.status('f').await["restore_held"], true);
-    run_line(format!("admin resume --endpoint {}", stage.grpc('e'))).await;
-    commit_sample_transaction(&stage.client("ef")).await;
-    assert_same_ledger(&stage, "def").await;
-    stage.all_ran_in(SECTIONS);
+    runner.wait_for_leader("def").await;
+    assert_eq!(runner.status('f').await["restore_held"], true);
+    run_line(format!("admin resume --endpoint {}", runner.grpc('e'))).await;
+    commit_sample_transaction(&runner.client("ef")).await;
+    assert_same_ledger(&runner, "def").await;
+    runner.assert_all_ran_in(SECTIONS);
 }

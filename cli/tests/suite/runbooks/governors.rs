@@ -16,20 +16,20 @@ const FILES: [&str; 9] =
     ["ann.key", "bob.key", "cat.key", "dan.key", "appoint.txt", "history.txt", "void.txt", "replace.txt", "rotate.txt"];
 
 /// Runs `seriatim admin` against node a. Arguments that end in `.txt` or `.key` name files in the runner's directory.
-async fn admin(stage: &RunbookRunner, line: &str) -> Output {
+async fn admin(runner: &RunbookRunner, line: &str) -> Output {
     let is_file = |word: &str| word.ends_with(".txt") || word.ends_with(".key");
-    let word = |word: &str| if is_file(word) { stage.path(word).display().to_string() } else { word.to_owned() };
-    seriatim(format!("admin {line} --endpoint {}", stage.grpc('a')).split(' ').map(word).collect()).await
+    let word = |word: &str| if is_file(word) { runner.path(word).display().to_string() } else { word.to_owned() };
+    seriatim(format!("admin {line} --endpoint {}", runner.grpc('a')).split(' ').map(word).collect()).await
 }
 
-pub(super) async fn admin_ok(stage: &RunbookRunner, line: &str) -> String {
-    let output = admin(stage, line).await;
+pub(super) async fn admin_ok(runner: &RunbookRunner, line: &str) -> String {
+    let output = admin(runner, line).await;
     assert!(output.status.success(), "{line}: {}", stderr_text(&output));
     String::from_utf8(output.stdout).unwrap()
 }
 
-async fn assert_admin_fails(stage: &RunbookRunner, line: &str, expected: &str) {
-    let output = admin(stage, line).await;
+async fn assert_admin_fails(runner: &RunbookRunner, line: &str, expected: &str) {
+    let output = admin(runner, line).await;
     assert!(
         !output.status.success() && stderr_text(&output).contains(expected),
         "{line}: {}",
@@ -37,30 +37,30 @@ async fn assert_admin_fails(stage: &RunbookRunner, line: &str, expected: &str) {
     );
 }
 
-async fn admin_json(stage: &RunbookRunner, line: &str) -> Value {
-    serde_json::from_str(&admin_ok(stage, &format!("{line} --json")).await).unwrap()
+async fn admin_json(runner: &RunbookRunner, line: &str) -> Value {
+    serde_json::from_str(&admin_ok(runner, &format!("{line} --json")).await).unwrap()
 }
 
-pub(super) async fn sign(stage: &RunbookRunner, file: &str, governors: &[&str]) {
+pub(super) async fn sign(runner: &RunbookRunner, file: &str, governors: &[&str]) {
     for governor in governors {
-        admin_ok(stage, &format!("sign {file} --key-file {governor}.key")).await;
+        admin_ok(runner, &format!("sign {file} --key-file {governor}.key")).await;
     }
 }
 
-pub(super) async fn public_key(stage: &RunbookRunner, file: &str) -> String {
-    let printed = run(&["key", stage.path(file).to_str().unwrap()]).await;
+pub(super) async fn public_key(runner: &RunbookRunner, file: &str) -> String {
+    let printed = run(&["key", runner.path(file).to_str().unwrap()]).await;
     String::from_utf8(printed.stdout).unwrap().trim().to_owned()
 }
 
-fn get(stage: &RunbookRunner, path: &str) -> Value {
-    serde_json::from_slice(&http_get(&stage.hosts[&'a'].http, path).unwrap()).unwrap()
+fn get(runner: &RunbookRunner, path: &str) -> Value {
+    serde_json::from_slice(&http_get(&runner.hosts[&'a'].http, path).unwrap()).unwrap()
 }
 
 /// Submits a change file over HTTP, and returns the whole response.
-async fn post(stage: &RunbookRunner, file: &str) -> String {
-    let body =
-        json!({ "change": admin_json(stage, &format!("show-change {file}")).await["change"]["canonical"] }).to_string();
-    let mut stream = TcpStream::connect(&stage.hosts[&'a'].http).unwrap();
+async fn post(runner: &RunbookRunner, file: &str) -> String {
+    let body = json!({ "change": admin_json(runner, &format!("show-change {file}")).await["change"]["canonical"] })
+        .to_string();
+    let mut stream = TcpStream::connect(&runner.hosts[&'a'].http).unwrap();
     write!(stream, "POST /v1/governance/changes HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
     let mut response = String::new();
     stream.read_to_string(&mut response).unwrap();
@@ -68,18 +68,18 @@ async fn post(stage: &RunbookRunner, file: &str) -> String {
 }
 
 /// Starts a validator, and waits until every node uses it.
-async fn start_validator(stage: &RunbookRunner) -> (RunningProcess, String) {
-    let key = public_key(stage, "validator.key").await;
-    admin_ok(stage, &format!("add-validator {key}")).await;
-    let (host, nodes) = (&stage.hosts[&'v'], ['a', 'b', 'c'].map(|node| stage.grpc(node)).join(","));
-    let file = stage.path("validator.key").display().to_string();
+async fn start_validator(runner: &RunbookRunner) -> (RunningProcess, String) {
+    let key = public_key(runner, "validator.key").await;
+    admin_ok(runner, &format!("add-validator {key}")).await;
+    let (host, nodes) = (&runner.hosts[&'v'], ['a', 'b', 'c'].map(|node| runner.grpc(node)).join(","));
+    let file = runner.path("validator.key").display().to_string();
     let line = format!(
         "validator --cluster {LEDGER} --key-file {file} --nodes {nodes} --listen {} --http-listen {}",
         host.grpc, host.http
     );
-    let validator = stage.start_process("validator", line.split(' ').map(str::to_owned).collect()).await;
+    let validator = runner.start_process("validator", line.split(' ').map(str::to_owned).collect()).await;
     for node in 'a'..='c' {
-        let is_used = async || stage.http_status(node).await["validators"]["known"][0]["state"] == "healthy";
+        let is_used = async || runner.http_status(node).await["validators"]["known"][0]["state"] == "healthy";
         eventually(|| async { is_used().await.then_some(()) }).await;
     }
     (validator, key)
@@ -87,53 +87,55 @@ async fn start_validator(stage: &RunbookRunner) -> (RunningProcess, String) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_runbook_commands_appoint_governors_who_then_sign_every_change() {
-    let mut stage = RunbookRunner::new(PAGE);
+    let mut runner = RunbookRunner::new(PAGE);
     for file in FILES {
-        stage.replacements.push((file, stage.path(file).display().to_string()));
+        runner.replacements.push((file, runner.path(file).display().to_string()));
     }
-    let [_a, b, _c] = stage.start_cluster(&[]).await;
-    assert!(admin_ok(&stage, "status").await.contains("to move others' funds: 1. To increase this, appoint governors"));
-    assert_admin_fails(&stage, "require-certificates 2", "the ledger would stop: node 1 can obtain only 1 of 2").await;
-    let (validator, validator_key) = start_validator(&stage).await;
-    let load = BackgroundLoad::start(stage.client("abc"));
+    let [_a, b, _c] = runner.start_cluster(&[]).await;
+    assert!(
+        admin_ok(&runner, "status").await.contains("to move others' funds: 1. To increase this, appoint governors")
+    );
+    assert_admin_fails(&runner, "require-certificates 2", "the ledger would stop: node 1 can obtain only 1 of 2").await;
+    let (validator, validator_key) = start_validator(&runner).await;
+    let load = BackgroundLoad::start(runner.client("abc"));
     load.wait_for_progress().await;
 
-    appoint(&mut stage, &validator_key).await;
+    appoint(&mut runner, &validator_key).await;
     load.wait_for_progress().await;
-    change_a_setting(&mut stage, &validator_key).await;
+    change_a_setting(&mut runner, &validator_key).await;
     drop(b);
-    let _b = replace_a_node(&mut stage).await;
+    let _b = replace_a_node(&mut runner).await;
     load.wait_for_progress().await;
-    replace_a_governor(&mut stage).await;
+    replace_a_governor(&mut runner).await;
 
     let outcomes = load.stop().await;
-    assert_outcomes_unchanged(&stage.client("abc"), &outcomes).await;
-    assert_same_ledger(&stage, "abc").await;
-    assert!(!admin_ok(&stage, "status").await.contains("certificates, so it cannot settle"));
+    assert_outcomes_unchanged(&runner.client("abc"), &outcomes).await;
+    assert_same_ledger(&runner, "abc").await;
+    assert!(!admin_ok(&runner, "status").await.contains("certificates, so it cannot settle"));
     drop(validator);
     let warning = "WARNING: node 1 can obtain only 1 of 2 required validator certificates";
-    eventually(|| async { admin_ok(&stage, "status").await.contains(warning).then_some(()) }).await;
-    stage.all_ran();
+    eventually(|| async { admin_ok(&runner, "status").await.contains(warning).then_some(()) }).await;
+    runner.assert_all_ran();
 }
 
-async fn appoint(stage: &mut RunbookRunner, validator_key: &str) {
+async fn appoint(runner: &mut RunbookRunner, validator_key: &str) {
     for (name, placeholder) in [("ann", "ANN-KEY"), ("bob", "BOB-KEY"), ("cat", "CAT-KEY")] {
-        let key = stage.run_ok(&format!("seriatim key --governor {name}.key")).await;
-        stage.replacements.push((placeholder, key.trim().to_owned()));
+        let key = runner.run_ok(&format!("seriatim key --governor {name}.key")).await;
+        runner.replacements.push((placeholder, key.trim().to_owned()));
     }
-    assert_admin_fails(stage, "keep-history 1day --prepare early.txt", "this ledger has no governors").await;
+    assert_admin_fails(runner, "keep-history 1day --prepare early.txt", "this ledger has no governors").await;
     let two = "appoint-governors --key-file ann.key --key-file bob.key";
-    assert_admin_fails(stage, &format!("{two} --required 3 --prepare early.txt"), "3 of 2 governors").await;
+    assert_admin_fails(runner, &format!("{two} --required 3 --prepare early.txt"), "3 of 2 governors").await;
     assert_admin_fails(
-        stage,
+        runner,
         &format!("{two} {validator_key} --required 2 --prepare early.txt"),
         "a governor cannot share the key",
     )
     .await;
-    assert_admin_fails(stage, &format!("{two} --required 2"), "--prepare <FILE>").await;
-    let key = fs::read(stage.path("ann.key")).unwrap();
-    assert_admin_fails(stage, &format!("{two} --required 2 --prepare ann.key"), "not a change file").await;
-    assert!(fs::read(stage.path("ann.key")).unwrap() == key && !stage.path("early.txt").exists());
+    assert_admin_fails(runner, &format!("{two} --required 2"), "--prepare <FILE>").await;
+    let key = fs::read(runner.path("ann.key")).unwrap();
+    assert_admin_fails(runner, &format!("{two} --required 2 --prepare ann.key"), "not a change file").await;
+    assert!(fs::read(runner.path("ann.key")).unwrap() == key && !runner.path("early.txt").exists());
 
     // Run every step twice, to check that it is idempotent.
     for line in [
@@ -141,40 +143,40 @@ async fn appoint(stage: &mut RunbookRunner, validator_key: &str) {
         "seriatim admin require-certificates 2 --prepare appoint.txt --endpoint a:7400",
         "seriatim admin sign appoint.txt --key-file ann.key",
     ] {
-        assert_eq!(stage.run_ok(line).await, stage.run_ok(line).await);
+        assert_eq!(runner.run_ok(line).await, runner.run_ok(line).await);
     }
-    let description = stage.run_ok("seriatim admin show-change appoint.txt").await;
+    let description = runner.run_ok("seriatim admin show-change appoint.txt").await;
     for part in ["sets the required certificates from 1 to 2", "funds: 2 (before: 1)", "Still to sign: 1 of"] {
         assert!(description.contains(part), "{description}");
     }
-    assert_admin_fails(stage, "submit appoint.txt", "Still to sign: 1 of").await;
-    assert_admin_fails(stage, "keep-history 1day --prepare appoint.txt", "is already signed").await;
-    assert_admin_fails(stage, "sign appoint.txt --key-file validator.key", "is not a governor").await;
-    let text = fs::read_to_string(stage.path("appoint.txt")).unwrap();
-    fs::write(stage.path("edited.txt"), text.replace("from 1 to 2", "from 1 to 3")).unwrap();
-    assert_admin_fails(stage, "sign edited.txt --key-file bob.key", "the file was altered").await;
-    fs::write(stage.path("appoint.txt"), text.replace('\n', "\r\n")).unwrap();
-    stage.run_ok("seriatim admin sign appoint.txt --key-file bob.key").await;
-    assert!(post(stage, "appoint.txt").await.contains("only an operator can appoint"));
+    assert_admin_fails(runner, "submit appoint.txt", "Still to sign: 1 of").await;
+    assert_admin_fails(runner, "keep-history 1day --prepare appoint.txt", "is already signed").await;
+    assert_admin_fails(runner, "sign appoint.txt --key-file validator.key", "is not a governor").await;
+    let text = fs::read_to_string(runner.path("appoint.txt")).unwrap();
+    fs::write(runner.path("edited.txt"), text.replace("from 1 to 2", "from 1 to 3")).unwrap();
+    assert_admin_fails(runner, "sign edited.txt --key-file bob.key", "the file was altered").await;
+    fs::write(runner.path("appoint.txt"), text.replace('\n', "\r\n")).unwrap();
+    runner.run_ok("seriatim admin sign appoint.txt --key-file bob.key").await;
+    assert!(post(runner, "appoint.txt").await.contains("only an operator can appoint"));
     for _ in 0..2 {
-        let printed = stage.run_ok("seriatim admin submit appoint.txt --endpoint a:7400").await;
+        let printed = runner.run_ok("seriatim admin submit appoint.txt --endpoint a:7400").await;
         assert_eq!(printed, "governance change 1 is in effect\n");
     }
-    let status = stage.run_ok("seriatim admin status --endpoint a:7400").await;
+    let status = runner.run_ok("seriatim admin status --endpoint a:7400").await;
     assert!(
         status.contains("to move others' funds: 2\n") && status.contains("governors: 3 keys, 2 must sign"),
         "{status}"
     );
-    let metrics = String::from_utf8(http_get(&stage.hosts[&'a'].http, "/metrics").unwrap()).unwrap();
+    let metrics = String::from_utf8(http_get(&runner.hosts[&'a'].http, "/metrics").unwrap()).unwrap();
     let has_metric =
         |name: &str, value: &str| metrics.lines().any(|line| line.starts_with(name) && line.ends_with(value));
     assert!(has_metric("seriatim_stolen_keys_needed", " 2") && has_metric("seriatim_restore_awaits_governors", " 0"));
 }
 
-async fn change_a_setting(stage: &mut RunbookRunner, validator_key: &str) {
+async fn change_a_setting(runner: &mut RunbookRunner, validator_key: &str) {
     // Repeat commands that change nothing, as deployments do at every start.
-    assert_eq!(admin_ok(stage, &format!("add-validator {validator_key}")).await, "nothing to change\n");
-    admin_ok(stage, &format!("join 3 {}", stage.grpc('c'))).await;
+    assert_eq!(admin_ok(runner, &format!("add-validator {validator_key}")).await, "nothing to change\n");
+    admin_ok(runner, &format!("join 3 {}", runner.grpc('c'))).await;
     for (line, reason) in [
         ("keep-history 30days", "--prepare FILE"),
         ("remove 3", "--prepare FILE"),
@@ -184,88 +186,88 @@ async fn change_a_setting(stage: &mut RunbookRunner, validator_key: &str) {
         ("approve-restore --prepare no.txt", "no restore is awaiting"),
         ("keep-history 30days --prepare appoint.txt", "contains an earlier change"),
     ] {
-        assert_admin_fails(stage, line, reason).await;
+        assert_admin_fails(runner, line, reason).await;
     }
-    admin_ok(stage, "require-certificates 3 --prepare stop.txt --allow-stop").await;
-    sign(stage, "stop.txt", &["ann", "bob"]).await;
-    assert_admin_fails(stage, "submit stop.txt", "the ledger would stop").await;
-    stage.run_ok("seriatim admin void-changes --prepare void.txt --endpoint a:7400").await;
-    sign(stage, "void.txt", &["bob", "cat"]).await;
-    admin_ok(stage, "submit void.txt").await;
-    assert_admin_fails(stage, "submit stop.txt --allow-stop", "was prepared in epoch").await;
+    admin_ok(runner, "require-certificates 3 --prepare stop.txt --allow-stop").await;
+    sign(runner, "stop.txt", &["ann", "bob"]).await;
+    assert_admin_fails(runner, "submit stop.txt", "the ledger would stop").await;
+    runner.run_ok("seriatim admin void-changes --prepare void.txt --endpoint a:7400").await;
+    sign(runner, "void.txt", &["bob", "cat"]).await;
+    admin_ok(runner, "submit void.txt").await;
+    assert_admin_fails(runner, "submit stop.txt --allow-stop", "was prepared in epoch").await;
 
-    stage.run_ok("seriatim admin keep-history 30days --prepare history.txt --endpoint a:7400").await;
-    assert_admin_fails(stage, "keep-references 400days --prepare history.txt", "--allow-repeats").await;
-    admin_ok(stage, "keep-references 400days --allow-repeats --prepare history.txt").await;
-    assert!(admin_ok(stage, "sign history.txt --key-file cat.key").await.contains("more than 400 days is PAID AGAIN"));
-    assert!(post(stage, "history.txt").await.contains("1 of the governors have signed"));
-    sign(stage, "history.txt", &["ann"]).await;
-    assert!(post(stage, "history.txt").await.contains("governance change 3 is in effect"));
-    assert_eq!(get(stage, "/v1/governance")["settings"]["keep_history_ms"], 30 * 86_400_000_u64);
-    let page = get(stage, "/v1/governance/changes?from=3");
+    runner.run_ok("seriatim admin keep-history 30days --prepare history.txt --endpoint a:7400").await;
+    assert_admin_fails(runner, "keep-references 400days --prepare history.txt", "--allow-repeats").await;
+    admin_ok(runner, "keep-references 400days --allow-repeats --prepare history.txt").await;
+    assert!(admin_ok(runner, "sign history.txt --key-file cat.key").await.contains("more than 400 days is PAID AGAIN"));
+    assert!(post(runner, "history.txt").await.contains("1 of the governors have signed"));
+    sign(runner, "history.txt", &["ann"]).await;
+    assert!(post(runner, "history.txt").await.contains("governance change 3 is in effect"));
+    assert_eq!(get(runner, "/v1/governance")["settings"]["keep_history_ms"], 30 * 86_400_000_u64);
+    let page = get(runner, "/v1/governance/changes?from=3");
     assert_eq!(page["changes"][0]["effects"][0], "keeps history for 30 days instead of for ever");
     assert!(page["next"].is_null(), "{page}");
 }
 
-async fn replace_a_node(stage: &mut RunbookRunner) -> RunningProcess {
-    let lost_key = public_key(stage, "b/node.key").await;
-    fs::remove_dir_all(&stage.hosts[&'b'].data).unwrap();
-    let node = stage.spawn_line(
+async fn replace_a_node(runner: &mut RunbookRunner) -> RunningProcess {
+    let lost_key = public_key(runner, "b/node.key").await;
+    fs::remove_dir_all(&runner.hosts[&'b'].data).unwrap();
+    let node = runner.spawn_line(
         'b',
         "seriatim node --governed --cluster venue --id 4 --members 1=a:7400,2=b:7400,3=c:7400 --advertise b:7400 --data-dir \
          /var/lib/seriatim --listen 0.0.0.0:7400 --http-listen 0.0.0.0:7480",
     );
     let description =
-        stage.retry("seriatim admin replace-node 2 4 b:7400 --prepare replace.txt --endpoint a:7400,c:7400").await;
-    let new_key = public_key(stage, "b/node.key").await;
+        runner.retry("seriatim admin replace-node 2 4 b:7400 --prepare replace.txt --endpoint a:7400,c:7400").await;
+    let new_key = public_key(runner, "b/node.key").await;
     assert!(description.contains(&format!("admits node 4 with key {new_key}")), "{description}");
     assert!(description.contains(&format!("removes validator {lost_key}")), "{description}");
-    let (b, other) = (stage.grpc('b'), public_key(stage, "other.key").await);
+    let (b, other) = (runner.grpc('b'), public_key(runner, "other.key").await);
     assert_admin_fails(
-        stage,
+        runner,
         &format!("join 4 {b} --node-key {other} --prepare no.txt"),
         &format!("has the key {new_key}"),
     )
     .await;
-    assert_admin_fails(stage, &format!("join 5 {b} --prepare no.txt"), "found node 4 of the ledger \"venue\"").await;
-    assert_admin_fails(stage, &format!("join 4 {b}"), "--prepare FILE").await;
+    assert_admin_fails(runner, &format!("join 5 {b} --prepare no.txt"), "found node 4 of the ledger \"venue\"").await;
+    assert_admin_fails(runner, &format!("join 4 {b}"), "--prepare FILE").await;
 
-    stage.run_ok("seriatim admin sign replace.txt --key-file ann.key").await;
-    stage.run_ok("seriatim admin sign replace.txt --key-file cat.key").await;
-    let printed = stage.run_ok("seriatim admin submit replace.txt --endpoint a:7400,c:7400").await;
+    runner.run_ok("seriatim admin sign replace.txt --key-file ann.key").await;
+    runner.run_ok("seriatim admin sign replace.txt --key-file cat.key").await;
+    let printed = runner.run_ok("seriatim admin submit replace.txt --endpoint a:7400,c:7400").await;
     assert!(printed.ends_with("  seriatim admin remove 2\n  seriatim admin join 4 HOST:PORT\n"), "{printed}");
-    eventually(|| async { admin_ok(stage, "status").await.contains("the cluster membership differs").then_some(()) })
+    eventually(|| async { admin_ok(runner, "status").await.contains("the cluster membership differs").then_some(()) })
         .await;
-    stage.run_ok("seriatim admin remove 2 --endpoint a:7400,c:7400").await;
-    stage.run_ok("seriatim admin join 4 b:7400 --endpoint a:7400,c:7400").await;
-    stage.wait_for_voters('a', &[1, 3, 4]).await;
-    stage.ready('b').await;
-    assert_eq!(admin_json(stage, "status").await["member_steps"], json!([]));
-    let again = format!("join 2 {} --node-key {other} --prepare no.txt", stage.grpc('b'));
-    assert_admin_fails(stage, &again, "node id 2 has been used").await;
+    runner.run_ok("seriatim admin remove 2 --endpoint a:7400,c:7400").await;
+    runner.run_ok("seriatim admin join 4 b:7400 --endpoint a:7400,c:7400").await;
+    runner.wait_for_voters('a', &[1, 3, 4]).await;
+    runner.ready('b').await;
+    assert_eq!(admin_json(runner, "status").await["member_steps"], json!([]));
+    let again = format!("join 2 {} --node-key {other} --prepare no.txt", runner.grpc('b'));
+    assert_admin_fails(runner, &again, "node id 2 has been used").await;
     node
 }
 
-async fn replace_a_governor(stage: &mut RunbookRunner) {
-    let key = stage.run_ok("seriatim key --governor dan.key").await;
-    stage.replacements.push(("DAN-KEY", key.trim().to_owned()));
-    stage.run_ok("seriatim admin replace-governor CAT-KEY DAN-KEY --prepare rotate.txt --endpoint a:7400").await;
-    sign(stage, "rotate.txt", &["ann", "cat"]).await;
-    assert_admin_fails(stage, "submit rotate.txt", "to prove that they hold their keys").await;
-    sign(stage, "rotate.txt", &["dan"]).await;
-    admin_ok(stage, "submit rotate.txt").await;
-    admin_ok(stage, "void-changes --prepare later.txt").await;
-    assert_admin_fails(stage, "sign later.txt --key-file cat.key", "is not a governor").await;
-    assert_eq!(admin_json(stage, "status").await["governance"]["changes"], 5);
+async fn replace_a_governor(runner: &mut RunbookRunner) {
+    let key = runner.run_ok("seriatim key --governor dan.key").await;
+    runner.replacements.push(("DAN-KEY", key.trim().to_owned()));
+    runner.run_ok("seriatim admin replace-governor CAT-KEY DAN-KEY --prepare rotate.txt --endpoint a:7400").await;
+    sign(runner, "rotate.txt", &["ann", "cat"]).await;
+    assert_admin_fails(runner, "submit rotate.txt", "to prove that they hold their keys").await;
+    sign(runner, "rotate.txt", &["dan"]).await;
+    admin_ok(runner, "submit rotate.txt").await;
+    admin_ok(runner, "void-changes --prepare later.txt").await;
+    assert_admin_fails(runner, "sign later.txt --key-file cat.key", "is not a governor").await;
+    assert_eq!(admin_json(runner, "status").await["governance"]["changes"], 5);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_that_name_each_other_as_validators_give_two_certificates() {
-    let stage = RunbookRunner::new(PAGE);
-    let all = ['a', 'b', 'c'].map(|node| stage.grpc(node)).join(",");
-    let _nodes = stage.start_cluster(&["--validators", &all]).await;
-    admin_ok(&stage, "require-certificates 2").await;
+    let runner = RunbookRunner::new(PAGE);
+    let all = ['a', 'b', 'c'].map(|node| runner.grpc(node)).join(",");
+    let _nodes = runner.start_cluster(&["--validators", &all]).await;
+    admin_ok(&runner, "require-certificates 2").await;
     for node in ["a", "b", "c"] {
-        commit_sample_transaction(&stage.client(node)).await;
+        commit_sample_transaction(&runner.client(node)).await;
     }
 }

@@ -45,7 +45,7 @@ fn steps_from_seed(seed: u64) -> Vec<Step> {
 }
 
 struct WalletOwner {
-    stage: RunbookRunner,
+    runner: RunbookRunner,
     node: Option<RunningProcess>,
     node_id: u64,
     /// The injected bug: after a restore, the new key's file is chosen by the policy version alone.
@@ -54,7 +54,7 @@ struct WalletOwner {
 
 impl WalletOwner {
     async fn run(&self, line: &str) -> Value {
-        run_json(&self.stage, 'a', line).await
+        run_json(&self.runner, 'a', line).await
     }
 
     async fn wallet(&self, line: &str) -> Value {
@@ -68,11 +68,11 @@ impl WalletOwner {
     }
 
     fn remove(&self, name: &str) {
-        drop(fs::remove_file(self.stage.path(name)).or_else(|_| fs::remove_dir_all(self.stage.path(name))));
+        drop(fs::remove_file(self.runner.path(name)).or_else(|_| fs::remove_dir_all(self.runner.path(name))));
     }
 
     fn copy(&self, from: &str, to: &str) {
-        fs::copy(self.stage.path(from), self.stage.path(to)).unwrap();
+        fs::copy(self.runner.path(from), self.runner.path(to)).unwrap();
     }
 
     async fn prepare_rotation(&self, options: &str) {
@@ -87,8 +87,8 @@ impl WalletOwner {
 
     /// Discards the changes that the ledger does not have, and finds the current key.
     async fn reconcile(&self) {
-        if let Ok(file) = PartyFile::load(&self.stage.path("alice.party")) {
-            let committed = self.stage.client("a").policy_changes(&file.party).await.unwrap();
+        if let Ok(file) = PartyFile::load(&self.runner.path("alice.party")) {
+            let committed = self.runner.client("a").policy_changes(&file.party).await.unwrap();
             let shared = file
                 .changes
                 .iter()
@@ -121,7 +121,7 @@ impl WalletOwner {
                 assert_eq!(self.wallet("rotate").await["earlier"], true);
             }
             KillAfterMillis(millis) => {
-                let rotation = try_run(&self.stage, 'a', "wallet --key alice.key rotate");
+                let rotation = try_run(&self.runner, 'a', "wallet --key alice.key rotate");
                 drop(tokio::time::timeout(Duration::from_millis(millis.into()), rotation).await);
                 self.wallet("rotate").await;
             }
@@ -144,9 +144,9 @@ impl WalletOwner {
     async fn restore(&mut self, reapplies: bool) {
         (self.node, self.node_id) = (None, self.node_id + 1);
         self.remove("a");
-        let (id, address) = (self.node_id, self.stage.grpc('a'));
+        let (id, address) = (self.node_id, self.runner.grpc('a'));
         self.run(&format!("restore backup --cluster venue --id {id} --advertise {address} --data-dir a")).await;
-        self.node = Some(spawn(&self.stage, 'a', &format!("--id {id}")).ready().await);
+        self.node = Some(spawn(&self.runner, 'a', &format!("--id {id}")).ready().await);
         if !reapplies {
             self.reconcile().await;
             let by_version = format!(" --new-key alice.{}.key", self.policy().await.0 + 1);
@@ -158,9 +158,9 @@ impl WalletOwner {
 }
 
 async fn check_steps(steps: &[Step], reuses_files: bool) -> Result<(), String> {
-    let stage = RunbookRunner::with_quick_elections("");
-    let node = Some(spawn(&stage, 'a', "--id 1 --initialize").ready().await);
-    let mut owner = WalletOwner { stage, node, node_id: 1, reuses_files };
+    let runner = RunbookRunner::with_quick_elections("");
+    let node = Some(spawn(&runner, 'a', "--id 1 --initialize").ready().await);
+    let mut owner = WalletOwner { runner, node, node_id: 1, reuses_files };
     owner.wallet("keygen").await;
     owner.run("key --policy recovery.key").await;
     owner.wallet("issue CASH 1").await;

@@ -82,10 +82,10 @@ pub(crate) async fn assert_outcomes_unchanged(client: &Client, outcomes: &Acknow
 }
 
 /// Checks that these nodes have the same ledger.
-pub(crate) async fn assert_same_ledger(stage: &RunbookRunner, host_letters: &str) {
-    let newest = with_timeout(stage.client(host_letters).head(Consistency::Linearizable)).await.unwrap().head;
+pub(crate) async fn assert_same_ledger(runner: &RunbookRunner, host_letters: &str) {
+    let newest = with_timeout(runner.client(host_letters).head(Consistency::Linearizable)).await.unwrap().head;
     for letter in host_letters.chars() {
-        let node_client = stage.client(&letter.to_string());
+        let node_client = runner.client(&letter.to_string());
         let node_head = with_timeout(node_client.head(Consistency::AtLeast(newest.size))).await.unwrap().head;
         if node_head.batch == newest.batch {
             assert_eq!(node_head.hash(), newest.hash(), "{letter}");

@@ -22,8 +22,8 @@ const PAGE: &str = include_str!("../../../../docs/runbooks/members.md");
 const SHORT_LOG_FLAGS: [&str; 2] = ["--log-bytes-max", "500000"];
 
 /// Returns the health that a node reports, or an empty string if the node does not respond.
-async fn health(stage: &RunbookRunner, letter: char) -> String {
-    let printed = run(&["health", "ready", "--http", &stage.hosts[&letter].http]).await;
+async fn health(runner: &RunbookRunner, letter: char) -> String {
+    let printed = run(&["health", "ready", "--http", &runner.hosts[&letter].http]).await;
     String::from_utf8(printed.stdout).unwrap()
 }
 
@@ -43,37 +43,37 @@ fn later_node_command(node_id: usize, host: char) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_runbook_commands_form_grow_repair_and_shrink_a_cluster() {
-    let mut stage = RunbookRunner::new(PAGE);
+    let mut runner = RunbookRunner::new(PAGE);
     let mut nodes: BTreeMap<char, RunningProcess> = ('a'..='c')
         .zip(1..)
-        .map(|(host, node_id)| (host, stage.spawn_line(host, &first_node_command(node_id))))
+        .map(|(host, node_id)| (host, runner.spawn_line(host, &first_node_command(node_id))))
         .collect();
     for host in 'a'..='c' {
-        stage.run_ok_on(host, "seriatim health ready --http 127.0.0.1:7480 --within 2min").await;
+        runner.run_ok_on(host, "seriatim health ready --http 127.0.0.1:7480 --within 2min").await;
     }
-    let status = stage.status('a').await;
+    let status = runner.status('a').await;
     assert!(status["members"].as_array().unwrap().iter().all(|member| member["key"].is_string()), "{status}");
-    let members = stage.run_ok("seriatim admin members --endpoint a:7400").await;
+    let members = runner.run_ok("seriatim admin members --endpoint a:7400").await;
     assert_eq!(members.lines().count(), 1 + 3, "{members}");
-    let load = BackgroundLoad::start(stage.client("abc"));
+    let load = BackgroundLoad::start(runner.client("abc"));
     load.wait_for_progress().await;
 
     // the cluster grows from three nodes to five
-    nodes.insert('d', stage.spawn_line('d', &later_node_command(4, 'd')));
-    let printed = stage.run_ok("seriatim admin join 4 d:7400 --endpoint a:7400,b:7400,c:7400").await;
+    nodes.insert('d', runner.spawn_line('d', &later_node_command(4, 'd')));
+    let printed = runner.run_ok("seriatim admin join 4 d:7400 --endpoint a:7400,b:7400,c:7400").await;
     assert_eq!(printed, "node 4 votes\n");
-    nodes.insert('e', stage.spawn_line('e', &later_node_command(5, 'e')));
-    stage.run_ok("seriatim admin add-learner 5 e:7400 --endpoint a:7400,b:7400,c:7400").await;
-    eventually(|| async { (health(&stage, 'e').await == "learner\n").then_some(()) }).await;
-    stage.retry_until("seriatim admin status --endpoint a:7400", |shown| shown.contains("learner")).await;
-    stage.retry("seriatim admin promote 5 --endpoint a:7400,b:7400,c:7400").await;
-    stage.ready('e').await;
+    nodes.insert('e', runner.spawn_line('e', &later_node_command(5, 'e')));
+    runner.run_ok("seriatim admin add-learner 5 e:7400 --endpoint a:7400,b:7400,c:7400").await;
+    eventually(|| async { (health(&runner, 'e').await == "learner\n").then_some(()) }).await;
+    runner.retry_until("seriatim admin status --endpoint a:7400", |shown| shown.contains("learner")).await;
+    runner.retry("seriatim admin promote 5 --endpoint a:7400,b:7400,c:7400").await;
+    runner.ready('e').await;
     load.wait_for_progress().await;
 
-    let lost_disk = lose_a_disk(&mut stage, &mut nodes, &load).await;
-    start_on_old_disk(&stage, &lost_disk, &load).await;
+    let lost_disk = lose_a_disk(&mut runner, &mut nodes, &load).await;
+    start_on_old_disk(&runner, &lost_disk, &load).await;
 
-    let printed = stage.run_ok("seriatim admin remove 5 --endpoint a:7400,b:7400,c:7400").await;
+    let printed = runner.run_ok("seriatim admin remove 5 --endpoint a:7400,b:7400,c:7400").await;
     assert!(
         printed.contains("no longer a member") && printed.contains("no longer certifies transactions"),
         "{printed}"
@@ -81,90 +81,90 @@ async fn the_runbook_commands_form_grow_repair_and_shrink_a_cluster() {
     assert_eq!(nodes.remove(&'e').unwrap().wait_for_exit().await, Some(0));
     // Used node ids are refused, both the id of a removed node and the id of a node whose disk was lost.
     for node_id in ["5", "2"] {
-        let refused = run(&["admin", "add-learner", node_id, "f:7400", "--endpoint", stage.grpc('a')]).await;
+        let refused = run(&["admin", "add-learner", node_id, "f:7400", "--endpoint", runner.grpc('a')]).await;
         assert!(stderr_text(&refused).contains("choose an id that was never used"), "{}", stderr_text(&refused));
     }
-    stage.wait_for_voters('a', &[1, 3, 4, 6]).await;
+    runner.wait_for_voters('a', &[1, 3, 4, 6]).await;
     load.wait_for_progress().await;
     let outcomes = load.stop().await;
-    assert_outcomes_unchanged(&stage.client("abcd"), &outcomes).await;
-    assert_same_ledger(&stage, "abcd").await;
-    stage.all_ran();
+    assert_outcomes_unchanged(&runner.client("abcd"), &outcomes).await;
+    assert_same_ledger(&runner, "abcd").await;
+    runner.assert_all_ran();
 }
 
 /// Removes node 2's disk and replaces the node as the runbook describes. Returns the path of the old disk.
 async fn lose_a_disk(
-    stage: &mut RunbookRunner,
+    runner: &mut RunbookRunner,
     nodes: &mut BTreeMap<char, RunningProcess>,
     load: &BackgroundLoad,
 ) -> String {
     // Kill the node under load.
     drop(nodes.remove(&'b'));
-    let lost_disk = stage.path("lost");
-    fs::rename(&stage.hosts[&'b'].data, &lost_disk).unwrap();
-    let refused = stage.run_on('b', &first_node_command(2)).await;
+    let lost_disk = runner.path("lost");
+    fs::rename(&runner.hosts[&'b'].data, &lost_disk).unwrap();
+    let refused = runner.run_on('b', &first_node_command(2)).await;
     assert_eq!(refused.status.code(), Some(1), "{}", stderr_text(&refused));
     assert!(stderr_text(&refused).contains("its disk was lost"), "{}", stderr_text(&refused));
     load.wait_for_progress().await;
-    stage.run_ok("seriatim admin remove 2 --endpoint a:7400,c:7400").await;
-    nodes.insert('b', stage.spawn_line('b', &later_node_command(6, 'b')));
-    let printed = stage.run_ok("seriatim admin join 6 b:7400 --endpoint a:7400,c:7400").await;
+    runner.run_ok("seriatim admin remove 2 --endpoint a:7400,c:7400").await;
+    nodes.insert('b', runner.spawn_line('b', &later_node_command(6, 'b')));
+    let printed = runner.run_ok("seriatim admin join 6 b:7400 --endpoint a:7400,c:7400").await;
     assert_eq!(printed, "node 6 votes\n");
-    stage.ready('b').await;
+    runner.ready('b').await;
     load.wait_for_progress().await;
     lost_disk.display().to_string()
 }
 
 /// The replaced node returns with its old data at another address.
-async fn start_on_old_disk(stage: &RunbookRunner, lost_disk: &str, load: &BackgroundLoad) {
-    let term = async || stage.status('a').await["term"].as_u64().unwrap();
+async fn start_on_old_disk(runner: &RunbookRunner, lost_disk: &str, load: &BackgroundLoad) {
+    let term = async || runner.status('a').await["term"].as_u64().unwrap();
     let before = term().await;
-    let host = &stage.hosts[&'f'];
+    let host = &runner.hosts[&'f'];
     let arguments = [
         ["node", "--cluster", super::runner::LEDGER].as_slice(),
         &["--id", "2", "--data-dir", lost_disk, "--listen", &host.grpc, "--http-listen", &host.http],
     ];
-    let old = stage.spawn("old", arguments.concat().into_iter().map(str::to_owned).collect());
+    let old = runner.spawn("old", arguments.concat().into_iter().map(str::to_owned).collect());
     assert_eq!(old.wait_for_exit().await, Some(0));
-    assert!(fs::read_to_string(stage.path("old.log")).unwrap().contains("node 2 was removed from the cluster"));
+    assert!(fs::read_to_string(runner.path("old.log")).unwrap().contains("node 2 was removed from the cluster"));
     load.wait_for_progress().await;
     assert_eq!(term().await, before, "the removed node caused an election");
-    assert!(!stage.voters('a').await.contains(&2));
+    assert!(!runner.voters('a').await.contains(&2));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_first_start_that_is_interrupted_is_repeated_and_forms_one_cluster() {
-    let stage = RunbookRunner::new(PAGE);
+    let runner = RunbookRunner::new(PAGE);
     // All nodes are killed twice: when the first node has begun to write its log, and when it has finished starting.
-    let start = || (1..=3).map(|node_id| stage.spawn_initial_node(node_id, &[])).collect::<Vec<RunningProcess>>();
+    let start = || (1..=3).map(|node_id| runner.spawn_initial_node(node_id, &[])).collect::<Vec<RunningProcess>>();
     let nodes = start();
-    let log = stage.hosts[&'a'].data.join("log");
+    let log = runner.hosts[&'a'].data.join("log");
     eventually(|| async { log.exists().then_some(()) }).await;
     drop(nodes);
     let nodes = start();
-    let http_address = &stage.hosts[&'a'].http;
+    let http_address = &runner.hosts[&'a'].http;
     let started = || async { run(&["health", "startup", "--http", http_address]).await.status.success().then_some(()) };
     eventually(started).await;
     drop(nodes);
-    let nodes = stage.start_cluster(&[]).await;
+    let nodes = runner.start_cluster(&[]).await;
     // The runbook prescribes this step after an interrupted first start.
-    super::roles::run_ok(&["admin", "raise-protocol", "--endpoint", stage.grpc('a')]).await;
+    super::roles::run_ok(&["admin", "raise-protocol", "--endpoint", runner.grpc('a')]).await;
     for letter in "abc".chars() {
-        eventually(|| async { stage.http_status(letter).await["incarnation"].as_str().map(drop) }).await;
-        stage.ready(letter).await;
-        stage.wait_for_voters(letter, &[1, 2, 3]).await;
+        eventually(|| async { runner.http_status(letter).await["incarnation"].as_str().map(drop) }).await;
+        runner.ready(letter).await;
+        runner.wait_for_voters(letter, &[1, 2, 3]).await;
     }
     let mut outcomes = Vec::new();
     for letter in "abc".chars() {
-        let node_client = stage.client(&letter.to_string());
+        let node_client = runner.client(&letter.to_string());
         outcomes.push(commit_with_retries(&node_client, issue(&node_client, &key(1), key(2).party(), 1).await).await);
     }
-    assert_same_ledger(&stage, "abc").await;
+    assert_same_ledger(&runner, "abc").await;
     drop(nodes);
     // all nodes start again with the same commands
-    let _nodes = stage.start_cluster(&[]).await;
-    assert_outcomes_unchanged(&stage.client("abc"), &outcomes).await;
-    assert_same_ledger(&stage, "abc").await;
+    let _nodes = runner.start_cluster(&[]).await;
+    assert_outcomes_unchanged(&runner.client("abc"), &outcomes).await;
+    assert_same_ledger(&runner, "abc").await;
 }
 
 /// Fills the ledger and the log with some megabytes. All owners differ, because repeated content would be compressed.
@@ -187,10 +187,10 @@ struct JoinProcess {
 }
 
 impl JoinProcess {
-    fn start(stage: &RunbookRunner, node_id: &str, host: char, endpoints: &str) -> Self {
-        let endpoints: Vec<&str> = endpoints.chars().map(|letter| stage.grpc(letter)).collect();
-        let arguments = ["admin", "join", node_id, stage.grpc(host), "--endpoint", &endpoints.join(",")];
-        let mut command = stage.command(arguments.map(str::to_owned).to_vec());
+    fn start(runner: &RunbookRunner, node_id: &str, host: char, endpoints: &str) -> Self {
+        let endpoints: Vec<&str> = endpoints.chars().map(|letter| runner.grpc(letter)).collect();
+        let arguments = ["admin", "join", node_id, runner.grpc(host), "--endpoint", &endpoints.join(",")];
+        let mut command = runner.command(arguments.map(str::to_owned).to_vec());
         let mut process = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let stderr = BufReader::new(process.stderr.take().unwrap());
         Self { process, stderr }
@@ -237,37 +237,37 @@ fn kill_during_snapshot(data: PathBuf, node: RunningProcess) -> JoinHandle<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_join_completes_after_its_learner_is_killed_during_a_snapshot() {
-    let stage = RunbookRunner::new(PAGE);
-    let _first = stage.start_cluster(&SHORT_LOG_FLAGS).await;
-    stage.wait_for_leader("abc").await;
-    let client = stage.client("abc");
+    let runner = RunbookRunner::new(PAGE);
+    let _first = runner.start_cluster(&SHORT_LOG_FLAGS).await;
+    runner.wait_for_leader("abc").await;
+    let client = runner.client("abc");
     fill_ledger(&client).await;
     for letter in "abc".chars() {
-        eventually(|| async { stage.status(letter).await["purged_index"].as_u64().filter(|index| *index > 0) }).await;
+        eventually(|| async { runner.status(letter).await["purged_index"].as_u64().filter(|index| *index > 0) }).await;
     }
     let load = BackgroundLoad::start(client.clone());
     load.wait_for_progress().await;
 
-    let data = stage.hosts[&'d'].data.clone();
-    let killed = kill_during_snapshot(data.clone(), stage.spawn_node('d', 4, &["node"]));
-    let joining = JoinProcess::start(&stage, "4", 'd', "abc").wait_until_added().await;
+    let data = runner.hosts[&'d'].data.clone();
+    let killed = kill_during_snapshot(data.clone(), runner.spawn_node('d', 4, &["node"]));
+    let joining = JoinProcess::start(&runner, "4", 'd', "abc").wait_until_added().await;
     with_timeout(killed).await.unwrap();
     assert!(receives_a_snapshot(&data), "it was killed in the middle");
-    assert!(!stage.voters('a').await.contains(&4), "it had not caught up");
+    assert!(!runner.voters('a').await.contains(&4), "it had not caught up");
     load.wait_for_progress().await;
-    let _learner = stage.spawn_node('d', 4, &["node"]);
+    let _learner = runner.spawn_node('d', 4, &["node"]);
     let joined = joining.wait_for_exit().await;
     assert!(joined.status.success(), "{}", stderr_text(&joined));
-    stage.ready('d').await;
-    stage.wait_for_voters('a', &[1, 2, 3, 4]).await;
+    runner.ready('d').await;
+    runner.wait_for_voters('a', &[1, 2, 3, 4]).await;
     let outcomes = load.stop().await;
-    assert_outcomes_unchanged(&stage.client("d"), &outcomes).await;
-    assert_same_ledger(&stage, "abcd").await;
+    assert_outcomes_unchanged(&runner.client("d"), &outcomes).await;
+    assert_same_ledger(&runner, "abcd").await;
 }
 
 /// Polls without pause until a node lists another one as a voter, whether that is committed or not.
-async fn wait_until_listed_as_voter(stage: &RunbookRunner, letter: char, node: u64) {
-    let admin = AdminClient::connect(format!("http://{}", stage.grpc(letter))).await.unwrap();
+async fn wait_until_listed_as_voter(runner: &RunbookRunner, letter: char, node: u64) {
+    let admin = AdminClient::connect(format!("http://{}", runner.grpc(letter))).await.unwrap();
     let polling = async {
         loop {
             let status = admin.clone().get_status(wire::GetStatusRequest {}).await.unwrap().into_inner();
@@ -282,22 +282,22 @@ async fn wait_until_listed_as_voter(stage: &RunbookRunner, letter: char, node: u
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_promotion_completes_after_the_leader_is_killed() {
-    let stage = RunbookRunner::with_quick_elections(PAGE);
+    let runner = RunbookRunner::with_quick_elections(PAGE);
     let mut nodes: Vec<(char, usize, RunningProcess)> = "abc"
         .chars()
         .zip(1..)
-        .map(|(letter, node_id)| (letter, node_id, stage.spawn_initial_node(node_id, &[])))
+        .map(|(letter, node_id)| (letter, node_id, runner.spawn_initial_node(node_id, &[])))
         .collect();
-    stage.wait_for_leader("abc").await;
-    let load = BackgroundLoad::start(stage.client("abc"));
+    runner.wait_for_leader("abc").await;
+    let load = BackgroundLoad::start(runner.client("abc"));
     load.wait_for_progress().await;
     for (node_id, host, letters) in [(4, 'd', "abc"), (5, 'e', "abcd")] {
-        let leader = stage.wait_for_leader(letters).await;
-        nodes.push((host, node_id, stage.spawn_node(host, node_id, &["node"])));
-        let joining = JoinProcess::start(&stage, &node_id.to_string(), host, letters).wait_until_added().await;
+        let leader = runner.wait_for_leader(letters).await;
+        nodes.push((host, node_id, runner.spawn_node(host, node_id, &["node"])));
+        let joining = JoinProcess::start(&runner, &node_id.to_string(), host, letters).wait_until_added().await;
         if node_id == 5 {
             // the first leader is killed immediately, the second one during the change or right after it
-            wait_until_listed_as_voter(&stage, leader, 5).await;
+            wait_until_listed_as_voter(&runner, leader, 5).await;
         }
         let position = nodes.iter().position(|(letter, _, _)| *letter == leader).unwrap();
         let (_, killed, process) = nodes.remove(position);
@@ -306,55 +306,55 @@ async fn a_promotion_completes_after_the_leader_is_killed() {
         assert!(joined.status.success(), "{}", stderr_text(&joined));
         load.wait_for_progress().await;
         let arguments: &[&str] = if killed <= 3 { &["node", "--initialize"] } else { &["node"] };
-        nodes.push((leader, killed, stage.spawn_node(leader, killed, arguments)));
+        nodes.push((leader, killed, runner.spawn_node(leader, killed, arguments)));
         for letter in letters.chars().chain([host]) {
-            stage.ready(letter).await;
+            runner.ready(letter).await;
         }
         let expected: Vec<u64> = (1..=u64::try_from(node_id).unwrap()).collect();
         for letter in letters.chars().chain([host]) {
-            stage.wait_for_voters(letter, &expected).await;
+            runner.wait_for_voters(letter, &expected).await;
         }
     }
     let outcomes = load.stop().await;
-    assert_outcomes_unchanged(&stage.client("abcde"), &outcomes).await;
-    commit_sample_transaction(&stage.client("e")).await;
-    assert_same_ledger(&stage, "abcde").await;
+    assert_outcomes_unchanged(&runner.client("abcde"), &outcomes).await;
+    commit_sample_transaction(&runner.client("e")).await;
+    assert_same_ledger(&runner, "abcde").await;
 }
 
 /// The index of the last entry in a node's log.
-async fn last_log_index(stage: &RunbookRunner, letter: char) -> u64 {
-    let mut admin = AdminClient::connect(format!("http://{}", stage.grpc(letter))).await.unwrap();
+async fn last_log_index(runner: &RunbookRunner, letter: char) -> u64 {
+    let mut admin = AdminClient::connect(format!("http://{}", runner.grpc(letter))).await.unwrap();
     with_timeout(admin.get_status(wire::GetStatusRequest {})).await.unwrap().into_inner().last_log_index
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removal_completes_after_the_leader_is_killed() {
-    let stage = RunbookRunner::new(PAGE);
+    let runner = RunbookRunner::new(PAGE);
     let mut nodes: BTreeMap<char, (usize, RunningProcess)> = "abc"
         .chars()
         .zip(1..)
-        .map(|(letter, node_id)| (letter, (node_id, stage.spawn_initial_node(node_id, &[]))))
+        .map(|(letter, node_id)| (letter, (node_id, runner.spawn_initial_node(node_id, &[]))))
         .collect();
-    stage.wait_for_leader("abc").await;
-    nodes.insert('d', (4, stage.spawn_node('d', 4, &["node"])));
-    let joined = JoinProcess::start(&stage, "4", 'd', "abc").wait_for_exit().await;
+    runner.wait_for_leader("abc").await;
+    nodes.insert('d', (4, runner.spawn_node('d', 4, &["node"])));
+    let joined = JoinProcess::start(&runner, "4", 'd', "abc").wait_for_exit().await;
     assert!(joined.status.success(), "{}", stderr_text(&joined));
-    let leader = stage.wait_for_leader("abcd").await;
-    let load = BackgroundLoad::start(stage.client("abcd"));
+    let leader = runner.wait_for_leader("abcd").await;
+    let load = BackgroundLoad::start(runner.client("abcd"));
     load.wait_for_progress().await;
     // no transactions are submitted now, so the next entry in the leader's log is the change
     let mut outcomes = load.stop().await;
     let others: Vec<char> = nodes.keys().copied().filter(|letter| *letter != leader).collect();
     let [leaves, stay @ ..] = others.as_slice() else { panic!("{others:?}") };
     let node_id = nodes[leaves].0.to_string();
-    let before = last_log_index(&stage, leader).await;
+    let before = last_log_index(&runner, leader).await;
 
     // With only two of four voters, nothing can commit, so the command cannot finish.
     stay.iter().for_each(|letter| nodes[letter].1.pause());
-    let all_endpoints = "abcd".chars().map(|letter| stage.grpc(letter).to_owned()).collect::<Vec<_>>().join(",");
-    let (at_the_leader, removed) = (stage.grpc(leader).to_owned(), node_id.clone());
+    let all_endpoints = "abcd".chars().map(|letter| runner.grpc(letter).to_owned()).collect::<Vec<_>>().join(",");
+    let (at_the_leader, removed) = (runner.grpc(leader).to_owned(), node_id.clone());
     let removing = tokio::spawn(async move { run(&["admin", "remove", &removed, "--endpoint", &at_the_leader]).await });
-    eventually(|| async { (last_log_index(&stage, leader).await > before).then_some(()) }).await;
+    eventually(|| async { (last_log_index(&runner, leader).await > before).then_some(()) }).await;
     assert!(!removing.is_finished(), "the leader is killed in the middle");
     let (killed, process) = nodes.remove(&leader).unwrap();
     drop(process);
@@ -363,32 +363,33 @@ async fn a_removal_completes_after_the_leader_is_killed() {
     assert!(!output.status.success(), "the node that received the command was killed");
     let again = ["admin", "remove", &node_id, "--endpoint", &all_endpoints];
     eventually(|| async { run(&again).await.status.success().then_some(()) }).await;
-    let load = BackgroundLoad::start(stage.client(&stay.iter().collect::<String>()));
+    let load = BackgroundLoad::start(runner.client(&stay.iter().collect::<String>()));
     load.wait_for_progress().await;
     drop(nodes.remove(leaves));
 
     let arguments: &[&str] = if killed <= 3 { &["node", "--initialize"] } else { &["node"] };
-    nodes.insert(leader, (killed, stage.spawn_node(leader, killed, arguments)));
+    nodes.insert(leader, (killed, runner.spawn_node(leader, killed, arguments)));
     let expected: Vec<u64> = nodes.values().map(|(node_id, _)| u64::try_from(*node_id).unwrap()).collect();
     let remaining: String = nodes.keys().collect();
     for letter in remaining.chars() {
-        stage.ready(letter).await;
-        stage.wait_for_voters(letter, &expected).await;
+        runner.ready(letter).await;
+        runner.wait_for_voters(letter, &expected).await;
     }
     load.wait_for_progress().await;
     outcomes.extend(load.stop().await);
-    assert_outcomes_unchanged(&stage.client(&remaining), &outcomes).await;
-    assert_same_ledger(&stage, &remaining).await;
+    assert_outcomes_unchanged(&runner.client(&remaining), &outcomes).await;
+    assert_same_ledger(&runner, &remaining).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_admission_of_a_validator_waits_for_a_cluster_that_starts_late() {
-    let stage = RunbookRunner::new(PAGE);
+    let runner = RunbookRunner::new(PAGE);
     let key = client::Key::from_seed([7; 32]).party().to_string();
-    let arguments = ["admin", "add-validator", &key, "--patience", "2min", "--endpoint", stage.grpc('a')];
-    let _admission = stage.spawn("admission", super::roles::to_strings(&arguments));
-    let prints = |text| std::future::ready(fs::read_to_string(stage.path("admission.log")).unwrap().find::<&str>(text));
+    let arguments = ["admin", "add-validator", &key, "--patience", "2min", "--endpoint", runner.grpc('a')];
+    let _admission = runner.spawn("admission", super::roles::to_strings(&arguments));
+    let prints =
+        |text| std::future::ready(fs::read_to_string(runner.path("admission.log")).unwrap().find::<&str>(text));
     eventually(|| prints("waiting: ")).await;
-    let _nodes = stage.start_cluster(&[]).await;
+    let _nodes = runner.start_cluster(&[]).await;
     eventually(|| prints("1 added")).await;
 }

@@ -52,25 +52,25 @@ async fn respond(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_private_ca_is_trusted_if_named_and_uploads_have_checksums_unless_disabled() {
-    let mut stage = RunbookRunner::new(PAGE);
-    let _node = stage.start_single_node('a', "--id 1 --initialize").await;
-    let authority = Authority::create(&stage.path("authority")).unwrap();
-    let issued = authority.issue(Role::Desk, &[], Duration::from_secs(86_400), &stage.path(""), "s3").unwrap();
+    let mut runner = RunbookRunner::new(PAGE);
+    let _node = runner.start_single_node('a', "--id 1 --initialize").await;
+    let authority = Authority::create(&runner.path("authority")).unwrap();
+    let issued = authority.issue(Role::Desk, &[], Duration::from_secs(86_400), &runner.path(""), "s3").unwrap();
     let (identity, router) = (
         Identity::serving(issued.files, Role::Desk).unwrap(),
         Router::new().fallback(respond).with_state(Objects::default()),
     );
     let server = HttpServer::serve("127.0.0.1:0".parse().unwrap(), router, Some(&identity)).await.unwrap();
-    stage.environment.extend([
+    runner.environment.extend([
         ("AWS_ENDPOINT_URL", format!("https://{}", server.address())),
         ("AWS_ACCESS_KEY_ID", "tester".to_owned()),
         ("AWS_SECRET_ACCESS_KEY", "secret".to_owned()),
-        ("AWS_CA_BUNDLE", stage.file("authority/ca.crt")),
+        ("AWS_CA_BUNDLE", runner.file("authority/ca.crt")),
     ]);
-    stage.replacements.push(("backup.key", stage.file("backup.key")));
-    stage.exec_ok('a', "key backup.key").await;
-    stage.run_ok("seriatim backups run s3://bucket/venue --key-file backup.key --once --endpoint a:7400").await;
-    stage.run_ok("seriatim backups list s3://bucket/venue --key-file backup.key").await;
+    runner.replacements.push(("backup.key", runner.file("backup.key")));
+    runner.exec_ok('a', "key backup.key").await;
+    runner.run_ok("seriatim backups run s3://bucket/venue --key-file backup.key --once --endpoint a:7400").await;
+    runner.run_ok("seriatim backups list s3://bucket/venue --key-file backup.key").await;
     for (name, value, refusal) in [
         ("AWS_CA_BUNDLE", "", Some("certificate")),
         ("AWS_CA_BUNDLE", "missing.crt", Some("AWS_CA_BUNDLE names missing.crt")),
@@ -78,15 +78,15 @@ async fn a_private_ca_is_trusted_if_named_and_uploads_have_checksums_unless_disa
         ("AWS_CHECKSUM_ALGORITHM", "none", None),
         ("AWS_REQUEST_CHECKSUM_CALCULATION", "WHEN_REQUIRED", None),
     ] {
-        stage.environment.push((name, value.to_owned()));
-        let output = stage.try_exec('a', &format!("backups run s3://other/{name} --once")).await;
+        runner.environment.push((name, value.to_owned()));
+        let output = runner.try_exec('a', &format!("backups run s3://other/{name} --once")).await;
         assert_eq!(output.status.success(), refusal.is_none(), "{name}={value}: {}", stderr_text(&output));
         assert!(
             stderr_text(&output).contains(refusal.unwrap_or_default()),
             "{name}={value}: {}",
             stderr_text(&output)
         );
-        stage.environment.pop();
+        runner.environment.pop();
     }
-    stage.all_ran();
+    runner.assert_all_ran();
 }

@@ -25,10 +25,10 @@ fn runs_section(source: &str, page: &str, title: &str) -> bool {
     let has_line = |expected: &str| source.lines().any(|line| line == expected);
     let mut lists = source.split("\nconst ").filter_map(|constant| constant.split(';').next()?.split_once(':'));
     let is_listed = lists.any(|(name, titles)| {
-        has_line(&format!("    stage.all_ran_in({name});")) && titles.contains(&format!("\"{title}\""))
+        has_line(&format!("    runner.assert_all_ran_in({name});")) && titles.contains(&format!("\"{title}\""))
     });
     source.contains(&format!("const PAGE: &str = include_str!(\"../../../../docs/runbooks/{page}\");"))
-        && (has_line("    stage.all_ran();") || is_listed)
+        && (has_line("    runner.assert_all_ran();") || is_listed)
 }
 
 #[test]

@@ -80,22 +80,22 @@ impl IssueLoad {
 }
 
 /// The first batch of a node's history.
-async fn earliest_batch(stage: &RunbookRunner, letter: char) -> u64 {
-    stage.status(letter).await["earliest_batch"].as_u64().unwrap()
+async fn earliest_batch(runner: &RunbookRunner, letter: char) -> u64 {
+    runner.status(letter).await["earliest_batch"].as_u64().unwrap()
 }
 
 /// The first batch that a node retains for provers.
-async fn earliest_evidence_batch(stage: &RunbookRunner, letter: char) -> u64 {
-    stage.status(letter).await["earliest_evidence_batch"].as_u64().unwrap()
+async fn earliest_evidence_batch(runner: &RunbookRunner, letter: char) -> u64 {
+    runner.status(letter).await["earliest_evidence_batch"].as_u64().unwrap()
 }
 
-async fn wait_until_pruned(stage: &RunbookRunner, letter: char, batch: u64) -> u64 {
-    eventually(|| async { Some(earliest_batch(stage, letter).await).filter(|earliest| *earliest > batch) }).await
+async fn wait_until_pruned(runner: &RunbookRunner, letter: char, batch: u64) -> u64 {
+    eventually(|| async { Some(earliest_batch(runner, letter).await).filter(|earliest| *earliest > batch) }).await
 }
 
 /// Asks a node for the first batch, which must be refused. Returns the earliest batch that it offers.
-async fn earliest_batch_in_refusal(stage: &RunbookRunner, letter: char) -> u64 {
-    let error = match with_timeout(stage.client(&letter.to_string()).evidence(1)).await {
+async fn earliest_batch_in_refusal(runner: &RunbookRunner, letter: char) -> u64 {
+    let error = match with_timeout(runner.client(&letter.to_string()).evidence(1)).await {
         Ok(mut evidence) => with_timeout(evidence.next()).await.unwrap().unwrap_err(),
         Err(problem) => problem,
     };
@@ -105,8 +105,8 @@ async fn earliest_batch_in_refusal(stage: &RunbookRunner, letter: char) -> u64 {
 }
 
 /// The decision that a node returns for a transaction that is sent again.
-async fn decision(stage: &RunbookRunner, letter: char, transaction: &SignedTransaction) -> Decision {
-    let mut ledger = LedgerClient::connect(format!("http://{}", stage.grpc(letter))).await.unwrap();
+async fn decision(runner: &RunbookRunner, letter: char, transaction: &SignedTransaction) -> Decision {
+    let mut ledger = LedgerClient::connect(format!("http://{}", runner.grpc(letter))).await.unwrap();
     let submission = wire::Submission { tag: 1, transactions: vec![transaction.bytes().clone()] };
     let request = wire::SubmitRequest { submissions: vec![submission], timeout_ms: 0 };
     let response = with_timeout(ledger.submit(request)).await.unwrap().into_inner();
@@ -116,64 +116,64 @@ async fn decision(stage: &RunbookRunner, letter: char, transaction: &SignedTrans
 /// Kills and restarts each node while its history is being pruned, the leader first. The other nodes prune further
 /// while the node is down.
 async fn kill_each_during_pruning(
-    stage: &RunbookRunner,
+    runner: &RunbookRunner,
     issuing: &IssueLoad,
     nodes: &mut BTreeMap<char, RunningProcess>,
 ) {
-    let leader = stage.wait_for_leader(INITIAL_HOSTS).await;
+    let leader = runner.wait_for_leader(INITIAL_HOSTS).await;
     let others = INITIAL_HOSTS.chars().filter(|letter| *letter != leader);
     for letter in [leader].into_iter().chain(others) {
-        let before = earliest_batch(stage, letter).await;
-        let moved = wait_until_pruned(stage, letter, before).await;
+        let before = earliest_batch(runner, letter).await;
+        let moved = wait_until_pruned(runner, letter, before).await;
         drop(nodes.remove(&letter).unwrap());
         let mut pruned = moved;
         for other in nodes.keys() {
-            pruned = wait_until_pruned(stage, *other, moved).await;
+            pruned = wait_until_pruned(runner, *other, moved).await;
         }
         issuing.wait_for_progress().await;
-        nodes.insert(letter, stage.start_initial_node(INITIAL_HOSTS.find(letter).unwrap() + 1).await);
-        wait_until_pruned(stage, letter, pruned).await;
+        nodes.insert(letter, runner.start_initial_node(INITIAL_HOSTS.find(letter).unwrap() + 1).await);
+        wait_until_pruned(runner, letter, pruned).await;
     }
 }
 
 /// Every node refuses readers of the first batch, and names the earliest one that is available.
-async fn check_pruned_reads_are_refused(stage: &mut RunbookRunner) {
+async fn check_pruned_reads_are_refused(runner: &mut RunbookRunner) {
     for letter in INITIAL_HOSTS.chars() {
-        eventually(|| async { (earliest_evidence_batch(stage, letter).await > 1).then_some(()) }).await;
+        eventually(|| async { (earliest_evidence_batch(runner, letter).await > 1).then_some(()) }).await;
     }
-    let refused = stage.run_on('d', "seriatim proof show 1 --cluster venue --endpoint a:7400").await;
+    let refused = runner.run_on('d', "seriatim proof show 1 --cluster venue --endpoint a:7400").await;
     assert_eq!(refused.status.code(), Some(1));
     let reason = stderr_text(&refused);
     assert!(reason.contains("308 PositionUnavailable: the earliest retained batch is "), "{reason}");
     for letter in INITIAL_HOSTS.chars() {
-        let before = earliest_evidence_batch(stage, letter).await;
-        let offered_batch = earliest_batch_in_refusal(stage, letter).await;
-        let after = earliest_batch(stage, letter).await;
+        let before = earliest_evidence_batch(runner, letter).await;
+        let offered_batch = earliest_batch_in_refusal(runner, letter).await;
+        let after = earliest_batch(runner, letter).await;
         assert!(
             before > 1 && (before..=after).contains(&offered_batch),
             "{letter}: {before}, {offered_batch}, {after}"
         );
     }
-    let explained = stage.run_ok("seriatim explain 308").await;
+    let explained = runner.run_ok("seriatim explain 308").await;
     assert!(explained.starts_with("308 PositionUnavailable"), "{explained}");
 }
 
 /// Verifies the ledger from a prover checkpoint, which is required because the first batches are pruned.
-async fn verify_from_checkpoint(stage: &mut RunbookRunner, node_keys: &str, prover_key: &str) {
-    let without = ["verify", "ledger", "--cluster", LEDGER, "--endpoint", stage.grpc('a'), "--node-key", node_keys];
+async fn verify_from_checkpoint(runner: &mut RunbookRunner, node_keys: &str, prover_key: &str) {
+    let without = ["verify", "ledger", "--cluster", LEDGER, "--endpoint", runner.grpc('a'), "--node-key", node_keys];
     let refused = run(&[&without[..], &["--prover-key", prover_key]].concat()).await;
     let reason = stderr_text(&refused);
     assert!(reason.contains("has pruned its first batches") && reason.contains("--replay-copy FILE"), "{reason}");
-    let trust = stage.path("trust.toml").display().to_string();
-    stage.replacements.push(("trust.toml", trust.clone()));
+    let trust = runner.path("trust.toml").display().to_string();
+    runner.replacements.push(("trust.toml", trust.clone()));
     // A checkpoint is usable only until the ledger prunes the batches after it.
     with_timeout(async {
         loop {
-            stage.download("curl -fsS http://prover:7680/v1/replay-copy >replay.copy").await;
+            runner.download("curl -fsS http://prover:7680/v1/replay-copy >replay.copy").await;
             drop(fs::remove_file(&trust));
-            run_ok(&["trust", "init", "--trust", &trust, "--endpoint", stage.grpc('a')]).await;
+            run_ok(&["trust", "init", "--trust", &trust, "--endpoint", runner.grpc('a')]).await;
             let line = "seriatim verify ledger --trust trust.toml --endpoint a:7400 --replay-copy replay.copy";
-            let verified = stage.run_on('d', line).await;
+            let verified = runner.run_on('d', line).await;
             if verified.status.success() {
                 let printed = String::from_utf8(verified.stdout).unwrap();
                 assert!(printed.contains("started: after batch") && printed.contains("attested: "), "{printed}");
@@ -187,78 +187,79 @@ async fn verify_from_checkpoint(stage: &mut RunbookRunner, node_keys: &str, prov
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn history_is_pruned_under_load_while_nodes_are_killed() {
-    let mut stage = RunbookRunner::new(PAGE);
-    fs::create_dir(stage.path("keys")).unwrap();
-    let mut nodes: BTreeMap<char, RunningProcess> = INITIAL_HOSTS.chars().zip(stage.start_cluster(&[]).await).collect();
-    let node_keys = wait_for_node_keys(&stage).await.join(",");
-    let (prover_file, prover_key) = key_file(&stage, "prover.key").await;
-    let proving_at = stage.hosts[&'f'].http.clone();
-    stage.replacements.extend([("30days", HISTORY_RETENTION.to_owned()), ("prover:7680", proving_at.clone())]);
-    run_ok(&["admin", "add-prover", &prover_key, "--endpoint", stage.grpc('a')]).await;
-    let _prover = prover(&stage, "prover", &prover_file, stage.path("proving").to_str().unwrap(), &proving_at).await;
-    let issuing = IssueLoad::start(stage.client_with_validity(INITIAL_HOSTS, VALIDITY));
+    let mut runner = RunbookRunner::new(PAGE);
+    fs::create_dir(runner.path("keys")).unwrap();
+    let mut nodes: BTreeMap<char, RunningProcess> =
+        INITIAL_HOSTS.chars().zip(runner.start_cluster(&[]).await).collect();
+    let node_keys = wait_for_node_keys(&runner).await.join(",");
+    let (prover_file, prover_key) = key_file(&runner, "prover.key").await;
+    let proving_at = runner.hosts[&'f'].http.clone();
+    runner.replacements.extend([("30days", HISTORY_RETENTION.to_owned()), ("prover:7680", proving_at.clone())]);
+    run_ok(&["admin", "add-prover", &prover_key, "--endpoint", runner.grpc('a')]).await;
+    let _prover = prover(&runner, "prover", &prover_file, runner.path("proving").to_str().unwrap(), &proving_at).await;
+    let issuing = IssueLoad::start(runner.client_with_validity(INITIAL_HOSTS, VALIDITY));
     issuing.wait_for_progress().await;
 
-    let shown = stage.run_ok("seriatim admin status --endpoint a:7400").await;
+    let shown = runner.run_ok("seriatim admin status --endpoint a:7400").await;
     assert!(shown.contains("history: from batch 1, kept for ever"), "{shown}");
-    let printed = stage.run_ok("seriatim admin keep-history 30days --endpoint a:7400,b:7400,c:7400").await;
+    let printed = runner.run_ok("seriatim admin keep-history 30days --endpoint a:7400,b:7400,c:7400").await;
     assert_eq!(
         printed,
         format!("history is kept for {HISTORY_RETENTION}; transactions may be valid for {HISTORY_RETENTION}\n")
     );
-    kill_each_during_pruning(&stage, &issuing, &mut nodes).await;
-    let shown = stage.run_ok("seriatim admin status --endpoint a:7400").await;
+    kill_each_during_pruning(&runner, &issuing, &mut nodes).await;
+    let shown = runner.run_ok("seriatim admin status --endpoint a:7400").await;
     assert!(
         shown.contains(&format!(", kept for {HISTORY_RETENTION}")) && !shown.contains("from batch 1,"),
         "{shown}"
     );
     issuing.wait_for_progress().await;
-    assert_same_ledger(&stage, INITIAL_HOSTS).await;
+    assert_same_ledger(&runner, INITIAL_HOSTS).await;
 
-    check_pruned_reads_are_refused(&mut stage).await;
-    let pruned_until = earliest_batch_in_refusal(&stage, 'a').await;
+    check_pruned_reads_are_refused(&mut runner).await;
+    let pruned_until = earliest_batch_in_refusal(&runner, 'a').await;
     eventually(|| async {
-        last_attested_batch(&stage.status('a').await, &prover_key).filter(|batch| *batch > pruned_until)
+        last_attested_batch(&runner.status('a').await, &prover_key).filter(|batch| *batch > pruned_until)
     })
     .await;
-    verify_from_checkpoint(&mut stage, &node_keys, &prover_key).await;
-    stage.run_ok("seriatim admin backup /backups/monday --endpoint b:7400").await;
-    let verified = stage.run_ok("seriatim verify backup /backups/monday --cluster venue").await;
+    verify_from_checkpoint(&mut runner, &node_keys, &prover_key).await;
+    runner.run_ok("seriatim admin backup /backups/monday --endpoint b:7400").await;
+    let verified = runner.run_ok("seriatim verify backup /backups/monday --cluster venue").await;
     assert!(
         verified.contains("history from batch ") && !verified.contains("history from batch 1\n"),
         "{verified}"
     );
-    wait_until_pruned(&stage, 'a', pruned_until).await;
+    wait_until_pruned(&runner, 'a', pruned_until).await;
 
-    let refused = run(&["admin", "keep-references", "10years", "--endpoint", stage.grpc('a')]).await;
+    let refused = run(&["admin", "keep-references", "10years", "--endpoint", runner.grpc('a')]).await;
     assert!(
         stderr_text(&refused).contains("is PAID AGAIN") && !refused.status.success(),
         "{}",
         stderr_text(&refused)
     );
-    let printed = stage.run_ok("seriatim admin keep-references 10years --allow-repeats --endpoint a:7400").await;
+    let printed = runner.run_ok("seriatim admin keep-references 10years --allow-repeats --endpoint a:7400").await;
     assert!(printed.starts_with("references are retained for 10years: "), "{printed}");
-    let printed = stage.run_ok("seriatim admin keep-references everything --endpoint a:7400").await;
+    let printed = runner.run_ok("seriatim admin keep-references everything --endpoint a:7400").await;
     assert_eq!(printed, "references are retained for ever\n");
 
     // keeping everything stops the pruning, but does not restore what was pruned
-    let printed = stage.run_ok("seriatim admin keep-history everything --endpoint a:7400,b:7400,c:7400").await;
+    let printed = runner.run_ok("seriatim admin keep-history everything --endpoint a:7400,b:7400,c:7400").await;
     assert_eq!(printed, "history is kept for ever; transactions may be valid for 1day\n");
-    let client = stage.client(INITIAL_HOSTS);
+    let client = runner.client(INITIAL_HOSTS);
     let history_start = async || {
         let head = with_timeout(client.head(Consistency::Linearizable)).await.unwrap().head;
-        (earliest_batch(&stage, 'a').await, head.log_time)
+        (earliest_batch(&runner, 'a').await, head.log_time)
     };
     let (first, time) = history_start().await;
     assert!(first > pruned_until, "{first}: until then it moved on, from {pruned_until}");
     // waits for longer, in log time, than pruning takes for a step
     eventually(|| async { (history_start().await.1 > time.plus_millis(2_000)).then_some(()) }).await;
     let results = issuing.stop().await;
-    assert_same_ledger(&stage, INITIAL_HOSTS).await;
+    assert_same_ledger(&runner, INITIAL_HOSTS).await;
     for letter in INITIAL_HOSTS.chars() {
-        eventually(|| async { (earliest_evidence_batch(&stage, letter).await == first).then_some(()) }).await;
+        eventually(|| async { (earliest_evidence_batch(&runner, letter).await == first).then_some(()) }).await;
         assert_eq!(
-            (earliest_batch_in_refusal(&stage, letter).await, earliest_batch(&stage, letter).await),
+            (earliest_batch_in_refusal(&runner, letter).await, earliest_batch(&runner, letter).await),
             (first, first),
             "{letter}"
         );
@@ -271,71 +272,72 @@ async fn history_is_pruned_under_load_while_nodes_are_killed() {
     assert_eq!(balance.0, i128::try_from(balance.1).unwrap());
     // a pruned transaction is never committed again, whichever node receives it
     for letter in INITIAL_HOSTS.chars() {
-        let again = decision(&stage, letter, &results.committed[0].0).await;
+        let again = decision(&runner, letter, &results.committed[0].0).await;
         assert!(matches!(again, Decision::Unknown(_)), "{letter}: {again:?}");
     }
     assert_eq!(total_held(&client, &key(2).party(), asset(&key(1))).await, balance);
     let newest = results.committed.into_iter().rev().take(10).collect();
     assert_outcomes_unchanged(&client, &newest).await;
     println!("{committed} transactions, {} unknown; history from batch {first}", results.unknown - 1);
-    stage.all_ran_in(SECTIONS);
+    runner.assert_all_ran_in(SECTIONS);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pruning_waits_for_a_killed_prover_until_the_operator_overrides_it() {
-    let mut stage = RunbookRunner::new(PAGE);
-    fs::create_dir(stage.path("keys")).unwrap();
-    let _nodes = stage.start_cluster(&[]).await;
-    let (prover_file, prover_key) = key_file(&stage, "prover.key").await;
-    run_ok(&["admin", "add-prover", &prover_key, "--endpoint", stage.grpc('a')]).await;
-    run_ok(&["admin", "keep-history", "10s", "--endpoint", stage.grpc('a')]).await;
-    let directory = stage.path("proving").display().to_string();
-    let start_prover = || prover(&stage, "prover", &prover_file, &directory, &stage.hosts[&'f'].http);
+    let mut runner = RunbookRunner::new(PAGE);
+    fs::create_dir(runner.path("keys")).unwrap();
+    let _nodes = runner.start_cluster(&[]).await;
+    let (prover_file, prover_key) = key_file(&runner, "prover.key").await;
+    run_ok(&["admin", "add-prover", &prover_key, "--endpoint", runner.grpc('a')]).await;
+    run_ok(&["admin", "keep-history", "10s", "--endpoint", runner.grpc('a')]).await;
+    let directory = runner.path("proving").display().to_string();
+    let start_prover = || prover(&runner, "prover", &prover_file, &directory, &runner.hosts[&'f'].http);
     let held_back =
-        || eventually(|| async { Some(stage.status('a').await).filter(|it| has_warning(it, "pruning_held_back")) });
+        || eventually(|| async { Some(runner.status('a').await).filter(|it| has_warning(it, "pruning_held_back")) });
     let running = start_prover().await;
-    let issuing = IssueLoad::start(stage.client_with_validity(INITIAL_HOSTS, Duration::from_secs(6)));
-    eventually(|| async { (earliest_evidence_batch(&stage, 'a').await > 1).then_some(()) }).await;
+    let issuing = IssueLoad::start(runner.client_with_validity(INITIAL_HOSTS, Duration::from_secs(6)));
+    eventually(|| async { (earliest_evidence_batch(&runner, 'a').await > 1).then_some(()) }).await;
 
     // dropping a process sends SIGKILL, so the prover writes no final checkpoint
     drop(running);
     held_back().await;
-    stage.ready('a').await;
-    let (retained, history) = (earliest_batch_in_refusal(&stage, 'a').await, earliest_batch(&stage, 'a').await);
+    runner.ready('a').await;
+    let (retained, history) = (earliest_batch_in_refusal(&runner, 'a').await, earliest_batch(&runner, 'a').await);
     assert!(retained < history, "{retained}, {history}");
-    run_ok(&["admin", "backup", stage.path("held").to_str().unwrap(), "--endpoint", stage.grpc('a')]).await;
-    run_ok(&["verify", "backup", stage.path("held").to_str().unwrap(), "--cluster", LEDGER]).await;
+    run_ok(&["admin", "backup", runner.path("held").to_str().unwrap(), "--endpoint", runner.grpc('a')]).await;
+    run_ok(&["verify", "backup", runner.path("held").to_str().unwrap(), "--cluster", LEDGER]).await;
     let running = start_prover().await;
-    eventually(|| async { (earliest_evidence_batch(&stage, 'a').await >= history).then_some(()) }).await;
+    eventually(|| async { (earliest_evidence_batch(&runner, 'a').await >= history).then_some(()) }).await;
 
     drop(running);
     let last_attested = last_attested_batch(&held_back().await, &prover_key).unwrap();
-    stage.run_ok("seriatim admin prune-unattested allow --endpoint a:7400").await;
-    let status = eventually(|| async { Some(stage.status('a').await).filter(|it| has_warning(it, "proof_gap")) }).await;
+    runner.run_ok("seriatim admin prune-unattested allow --endpoint a:7400").await;
+    let status =
+        eventually(|| async { Some(runner.status('a').await).filter(|it| has_warning(it, "proof_gap")) }).await;
     assert!(!has_warning(&status, "pruning_held_back"), "{status}");
-    assert!(earliest_batch_in_refusal(&stage, 'a').await > last_attested + 1);
-    stage.run_ok("seriatim admin prune-unattested deny --endpoint a:7400").await;
-    eventually(|| async { has_warning(&stage.status('a').await, "pruning_held_back").then_some(()) }).await;
-    assert!(has_warning(&stage.status('a').await, "proof_gap"), "the prover is still stranded");
+    assert!(earliest_batch_in_refusal(&runner, 'a').await > last_attested + 1);
+    runner.run_ok("seriatim admin prune-unattested deny --endpoint a:7400").await;
+    eventually(|| async { has_warning(&runner.status('a').await, "pruning_held_back").then_some(()) }).await;
+    assert!(has_warning(&runner.status('a').await, "proof_gap"), "the prover is still stranded");
     issuing.stop().await;
-    stage.all_ran_in(WAITING_SECTIONS);
+    runner.assert_all_ran_in(WAITING_SECTIONS);
 }
 
 /// The first pruning step removes every batch before the new period. A prover that crashes then needs a later checkpoint.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_prover_writes_a_new_checkpoint_when_a_shorter_retention_would_invalidate_the_last() {
-    let stage = RunbookRunner::new(PAGE);
-    fs::create_dir(stage.path("keys")).unwrap();
-    let _nodes = stage.start_cluster(&[]).await;
-    let (prover_file, prover_key) = key_file(&stage, "prover.key").await;
-    run_ok(&["admin", "add-prover", &prover_key, "--endpoint", stage.grpc('a')]).await;
-    let directory = stage.path("proving");
-    let _prover = prover(&stage, "prover", &prover_file, directory.to_str().unwrap(), &stage.hosts[&'f'].http).await;
-    let client = stage.client(INITIAL_HOSTS);
+    let runner = RunbookRunner::new(PAGE);
+    fs::create_dir(runner.path("keys")).unwrap();
+    let _nodes = runner.start_cluster(&[]).await;
+    let (prover_file, prover_key) = key_file(&runner, "prover.key").await;
+    run_ok(&["admin", "add-prover", &prover_key, "--endpoint", runner.grpc('a')]).await;
+    let directory = runner.path("proving");
+    let _prover = prover(&runner, "prover", &prover_file, directory.to_str().unwrap(), &runner.hosts[&'f'].http).await;
+    let client = runner.client(INITIAL_HOSTS);
     let attest_all = async || {
         let newest = with_timeout(client.position(Consistency::Linearizable)).await.unwrap().batch;
         eventually(|| async {
-            last_attested_batch(&stage.status('a').await, &prover_key).filter(|batch| *batch >= newest)
+            last_attested_batch(&runner.status('a').await, &prover_key).filter(|batch| *batch >= newest)
         })
         .await
     };
@@ -344,12 +346,12 @@ async fn a_prover_writes_a_new_checkpoint_when_a_shorter_retention_would_invalid
         assert!(client.submit(&issue(&client, &key(1), key(2).party(), 1).await).await.is_committed());
     }
     attest_all().await;
-    run_ok(&["admin", "keep-history", "1day", "--endpoint", stage.grpc('a')]).await;
+    run_ok(&["admin", "keep-history", "1day", "--endpoint", runner.grpc('a')]).await;
     let before = attest_all().await;
 
     // Let the checkpoint age by more than a third of the next retention period, without any new batch.
     tokio::time::sleep(Duration::from_secs(4)).await;
-    run_ok(&["admin", "keep-history", "10s", "--endpoint", stage.grpc('a')]).await;
+    run_ok(&["admin", "keep-history", "10s", "--endpoint", runner.grpc('a')]).await;
     let after = attest_all().await;
     assert!((before + 1..=after).any(has_checkpoint), "no checkpoint after batch {before}, up to {after}");
 }

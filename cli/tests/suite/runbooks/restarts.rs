@@ -12,10 +12,10 @@ const SECTIONS: &[&str] = &["Rolling restart", "Transfer leadership"];
 /// The maximum number of elections allowed after one crash. Votes can split, but rarely this often in a row.
 const ELECTIONS_AFTER_CRASH_MAX: u64 = 5;
 
-async fn highest_term(stage: &RunbookRunner) -> u64 {
+async fn highest_term(runner: &RunbookRunner) -> u64 {
     let mut highest = 0;
     for letter in "abc".chars() {
-        highest = highest.max(stage.status(letter).await["term"].as_u64().unwrap());
+        highest = highest.max(runner.status(letter).await["term"].as_u64().unwrap());
     }
     highest
 }
@@ -31,36 +31,36 @@ fn print_gap(settled: &[TimedSettlement], scenario: &str) {
 }
 
 /// Stops a node gracefully and starts it again. Settlements must continue while it is down, and afterwards.
-async fn restart(nodes: &mut RollingCluster, stage: &mut RunbookRunner, letter: char, settling: &SettlementLoad) {
-    nodes.stop(stage, letter).await;
+async fn restart(nodes: &mut RollingCluster, runner: &mut RunbookRunner, letter: char, settling: &SettlementLoad) {
+    nodes.stop(runner, letter).await;
     // A leader that stops transfers leadership, so no client waits for an election timeout.
-    assert!(!RollingCluster::stopped_as_leader(stage, letter), "{letter} stopped without handing over");
+    assert!(!RollingCluster::stopped_as_leader(runner, letter), "{letter} stopped without handing over");
     settling.wait_for_progress().await;
-    nodes.start(stage, letter).await;
+    nodes.start(runner, letter).await;
     settling.wait_for_progress().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_that_restart_one_after_another_fail_no_settlement() {
-    let mut stage = RunbookRunner::new(PAGE);
-    let mut nodes = RollingCluster::start_all(&mut stage).await;
-    let client = stage.client("abc");
+    let mut runner = RunbookRunner::new(PAGE);
+    let mut nodes = RollingCluster::start_all(&mut runner).await;
+    let client = runner.client("abc");
     let settling = SettlementLoad::start(&client).await;
     settling.wait_for_progress().await;
 
-    let printed = stage.retry("seriatim admin transfer-leader 2 --endpoint a:7400,b:7400,c:7400").await;
+    let printed = runner.retry("seriatim admin transfer-leader 2 --endpoint a:7400,b:7400,c:7400").await;
     assert_eq!(printed, "leadership was transferred to node 2\n");
     let second_leads = |shown: &str| shown.lines().any(|line| line.starts_with('2') && line.contains("leader"));
-    stage.retry_until("seriatim admin status --endpoint a:7400", second_leads).await;
+    runner.retry_until("seriatim admin status --endpoint a:7400", second_leads).await;
     settling.wait_for_progress().await;
 
-    let before = highest_term(&stage).await;
+    let before = highest_term(&runner).await;
     let mut leader_restarts = 0;
     for letter in "abc".chars() {
-        leader_restarts += u64::from(stage.status(letter).await["role"] == "leader");
-        restart(&mut nodes, &mut stage, letter, &settling).await;
+        leader_restarts += u64::from(runner.status(letter).await["role"] == "leader");
+        restart(&mut nodes, &mut runner, letter, &settling).await;
     }
-    let elections = highest_term(&stage).await - before;
+    let elections = highest_term(&runner).await - before;
     assert!(leader_restarts >= 1, "node 2 led when its turn came");
     assert!(elections <= leader_restarts, "{elections} elections for {leader_restarts} restarts of a leader");
 
@@ -69,29 +69,29 @@ async fn nodes_that_restart_one_after_another_fail_no_settlement() {
     // no settlement is missing, and none happened twice
     assert_settled_once(&client, &settled).await;
     print_gap(&settled.concat(), &format!("while three nodes restarted, {leader_restarts} of them as leader"));
-    stage.all_ran_in(SECTIONS);
+    runner.assert_all_ran_in(SECTIONS);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_is_killed_during_a_rolling_restart_fails_no_settlement() {
-    let mut stage = RunbookRunner::new(PAGE);
-    let mut nodes = RollingCluster::start_all(&mut stage).await;
-    let client = stage.client("abc");
+    let mut runner = RunbookRunner::new(PAGE);
+    let mut nodes = RollingCluster::start_all(&mut runner).await;
+    let client = runner.client("abc");
     let settling = SettlementLoad::start(&client).await;
     settling.wait_for_progress().await;
-    restart(&mut nodes, &mut stage, 'a', &settling).await;
-    stage.retry("seriatim admin transfer-leader 2 --endpoint a:7400,b:7400,c:7400").await;
+    restart(&mut nodes, &mut runner, 'a', &settling).await;
+    runner.retry("seriatim admin transfer-leader 2 --endpoint a:7400,b:7400,c:7400").await;
     settling.wait_for_progress().await;
 
-    let before = highest_term(&stage).await;
+    let before = highest_term(&runner).await;
     nodes.kill('b');
     settling.wait_for_progress().await;
-    nodes.start(&mut stage, 'b').await;
-    let elections = highest_term(&stage).await - before;
+    nodes.start(&mut runner, 'b').await;
+    let elections = highest_term(&runner).await - before;
     assert!(elections >= 1, "node 2 led when it was killed");
     assert!(elections <= ELECTIONS_AFTER_CRASH_MAX, "{elections} elections for one crash");
     settling.wait_for_progress().await;
-    restart(&mut nodes, &mut stage, 'c', &settling).await;
+    restart(&mut nodes, &mut runner, 'c', &settling).await;
 
     let (settled, failed) = settling.stop().await;
     assert!(failed.is_empty(), "{failed:?}");
@@ -102,25 +102,25 @@ async fn a_leader_that_is_killed_during_a_rolling_restart_fails_no_settlement() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_is_killed_during_a_transfer_fails_no_settlement() {
     const TRANSFER_COMMAND: &str = "seriatim admin transfer-leader 2 --endpoint a:7400,b:7400,c:7400";
-    let mut stage = RunbookRunner::new(PAGE);
-    let mut nodes = RollingCluster::start_all(&mut stage).await;
-    if stage.wait_for_leader("abc").await == 'b' {
+    let mut runner = RunbookRunner::new(PAGE);
+    let mut nodes = RollingCluster::start_all(&mut runner).await;
+    if runner.wait_for_leader("abc").await == 'b' {
         eventually(|| async {
-            let away = ["admin", "transfer-leader", "1", "--endpoint", stage.grpc('a')];
+            let away = ["admin", "transfer-leader", "1", "--endpoint", runner.grpc('a')];
             run(&away).await.status.success().then_some(())
         })
         .await;
     }
-    let leader = stage.wait_for_leader("abc").await;
+    let leader = runner.wait_for_leader("abc").await;
     assert_ne!(leader, 'b');
-    let client = stage.client("abc");
+    let client = runner.client("abc");
     let settling = SettlementLoad::start(&client).await;
     settling.wait_for_progress().await;
 
     // The successor is paused, so the command cannot finish. A leader that is transferring leadership sequences no more
     // transactions.
     nodes.pause('b');
-    let arguments = stage.arguments('d', TRANSFER_COMMAND);
+    let arguments = runner.arguments('d', TRANSFER_COMMAND);
     let transfer_task = tokio::spawn(seriatim(arguments));
     settling.wait_for_stall().await;
     assert!(!transfer_task.is_finished(), "the leader is killed in the middle");
@@ -129,9 +129,9 @@ async fn a_leader_that_is_killed_during_a_transfer_fails_no_settlement() {
     let output = transfer_task.await.unwrap();
     println!("killed in the middle of handing over: {} {}", output.status, stderr_text(&output));
     settling.wait_for_progress().await;
-    nodes.start(&mut stage, leader).await;
-    assert_eq!(stage.retry(TRANSFER_COMMAND).await, "leadership was transferred to node 2\n");
-    eventually(|| async { (stage.status('b').await["role"] == "leader").then_some(()) }).await;
+    nodes.start(&mut runner, leader).await;
+    assert_eq!(runner.retry(TRANSFER_COMMAND).await, "leadership was transferred to node 2\n");
+    eventually(|| async { (runner.status('b').await["role"] == "leader").then_some(()) }).await;
     settling.wait_for_progress().await;
 
     let (settled, failed) = settling.stop().await;
@@ -141,26 +141,26 @@ async fn a_leader_that_is_killed_during_a_transfer_fails_no_settlement() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_cluster_survives_a_transfer_of_leadership_to_a_dead_node() {
-    let stage = RunbookRunner::new(PAGE);
+    let runner = RunbookRunner::new(PAGE);
     let mut nodes: BTreeMap<char, (u64, RunningProcess)> = "abc"
         .chars()
         .zip([1, 2, 3])
-        .map(|(letter, node_id)| (letter, (u64::try_from(node_id).unwrap(), stage.spawn_initial_node(node_id, &[]))))
+        .map(|(letter, node_id)| (letter, (u64::try_from(node_id).unwrap(), runner.spawn_initial_node(node_id, &[]))))
         .collect();
-    let leader = stage.wait_for_leader("abc").await;
-    let client = stage.client("abc");
+    let leader = runner.wait_for_leader("abc").await;
+    let client = runner.client("abc");
     commit_sample_transaction(&client).await;
     let successor = nodes.keys().copied().find(|letter| *letter != leader).unwrap();
     let (node_id, process) = nodes.remove(&successor).unwrap();
     drop(process);
-    let transfer = ["admin", "transfer-leader", &node_id.to_string(), "--endpoint", stage.grpc(leader)];
+    let transfer = ["admin", "transfer-leader", &node_id.to_string(), "--endpoint", runner.grpc(leader)];
     let refused = run(&transfer).await;
     assert!(!refused.status.success());
     assert!(stderr_text(&refused).contains("did not take over"), "{}", stderr_text(&refused));
     commit_sample_transaction(&client).await;
-    let _back = stage.start_initial_node(usize::try_from(node_id).unwrap()).await;
+    let _back = runner.start_initial_node(usize::try_from(node_id).unwrap()).await;
     // repeating the command completes the transfer
     eventually(|| async { run(&transfer).await.status.success().then_some(()) }).await;
-    eventually(|| async { (stage.status(successor).await["role"] == "leader").then_some(()) }).await;
+    eventually(|| async { (runner.status(successor).await["role"] == "leader").then_some(()) }).await;
     commit_sample_transaction(&client).await;
 }

@@ -14,14 +14,14 @@ const SECTIONS: &[&str] = &["Restore hold"];
 const BACKUP_COMMAND: &str = "backups run backups/venue --once --key-file backup.key";
 
 /// Runs a command in the runner's directory, against the node on this host.
-pub(super) async fn try_run(stage: &RunbookRunner, host: char, line: &str) -> Output {
-    let mut command = tokio::process::Command::from(stage.command(line.split(' ').map(str::to_owned).collect()));
-    command.current_dir(stage.path("")).env("SERIATIM_ENDPOINTS", stage.grpc(host)).kill_on_drop(true);
+pub(super) async fn try_run(runner: &RunbookRunner, host: char, line: &str) -> Output {
+    let mut command = tokio::process::Command::from(runner.command(line.split(' ').map(str::to_owned).collect()));
+    command.current_dir(runner.path("")).env("SERIATIM_ENDPOINTS", runner.grpc(host)).kill_on_drop(true);
     with_timeout(command.output()).await.unwrap()
 }
 
-pub(super) async fn run_json(stage: &RunbookRunner, host: char, line: &str) -> Value {
-    let output = try_run(stage, host, &format!("{line} --json")).await;
+pub(super) async fn run_json(runner: &RunbookRunner, host: char, line: &str) -> Value {
+    let output = try_run(runner, host, &format!("{line} --json")).await;
     assert!(
         output.status.success(),
         "{line}: {}{}",
@@ -31,132 +31,133 @@ pub(super) async fn run_json(stage: &RunbookRunner, host: char, line: &str) -> V
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
-pub(super) fn spawn(stage: &RunbookRunner, host: char, options: &str) -> RunningProcess {
-    let addresses = &stage.hosts[&host];
+pub(super) fn spawn(runner: &RunbookRunner, host: char, options: &str) -> RunningProcess {
+    let addresses = &runner.hosts[&host];
     let line = format!(
         "node --cluster venue {options} --data-dir {} --listen {} --http-listen {}",
         addresses.data.display(),
         addresses.grpc,
         addresses.http
     );
-    stage.spawn(&host.to_string(), line.split(' ').map(str::to_owned).collect())
+    runner.spawn(&host.to_string(), line.split(' ').map(str::to_owned).collect())
 }
 
-async fn restore(stage: &RunbookRunner, source: &str, data_dir: &str) -> Value {
-    let line = format!("restore {source} --cluster venue --id 4 --advertise {} --data-dir {data_dir}", stage.grpc('d'));
-    run_json(stage, 'd', &line).await
+async fn restore(runner: &RunbookRunner, source: &str, data_dir: &str) -> Value {
+    let line =
+        format!("restore {source} --cluster venue --id 4 --advertise {} --data-dir {data_dir}", runner.grpc('d'));
+    run_json(runner, 'd', &line).await
 }
 
 /// Submits a transaction under a founding key once, and checks the node's response.
-async fn assert_response(stage: &RunbookRunner, host: char, name: &str, expected: &str) {
-    let (client, key) = (stage.client(&host.to_string()), Key::load(&stage.path(name)).unwrap());
+async fn assert_response(runner: &RunbookRunner, host: char, name: &str, expected: &str) {
+    let (client, key) = (runner.client(&host.to_string()), Key::load(&runner.path(name)).unwrap());
     let transactions = vec![issue(&client, &key, key.party(), 1).await.bytes().clone()];
     let request = proto::wire::SubmitRequest {
         submissions: vec![proto::wire::Submission { tag: 0, transactions }],
         timeout_ms: 0,
     };
     let mut node =
-        proto::wire::ledger_client::LedgerClient::connect(format!("http://{}", stage.grpc(host))).await.unwrap();
+        proto::wire::ledger_client::LedgerClient::connect(format!("http://{}", runner.grpc(host))).await.unwrap();
     let response = node.submit(request).await.unwrap().into_inner();
     let result = format!("{:?}", proto::convert::SubmissionResult::try_from(&response.results[0]).unwrap());
     assert!(result.contains(expected), "{name} on {host}: {result}");
 }
 
 /// Backs up a ledger that has no policies yet, into a directory and a repository. Returns the batch of both.
-async fn back_up(stage: &RunbookRunner) -> Value {
+async fn back_up(runner: &RunbookRunner) -> Value {
     for name in ["alice", "bob", "carol", "backup"] {
-        assert!(try_run(stage, 'a', &format!("key {name}.key")).await.status.success());
+        assert!(try_run(runner, 'a', &format!("key {name}.key")).await.status.success());
     }
-    assert_response(stage, 'a', "alice.key", "Committed").await;
-    run_json(stage, 'a', "admin backup plain").await;
-    run_json(stage, 'a', BACKUP_COMMAND).await["batch"].clone()
+    assert_response(runner, 'a', "alice.key", "Committed").await;
+    run_json(runner, 'a', "admin backup plain").await;
+    run_json(runner, 'a', BACKUP_COMMAND).await["batch"].clone()
 }
 
 /// Alice's rotation is recorded in the repository, Bob's only in his party file, and Carol has to rotate again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_runbook_commands_keep_revoked_keys_revoked() {
-    let mut stage = RunbookRunner::new(PAGE);
+    let mut runner = RunbookRunner::new(PAGE);
     for file in ["backup.key", "bob.party", "carol.key", "carol.request"] {
-        stage.replacements.push((file, stage.path(file).display().to_string()));
+        runner.replacements.push((file, runner.path(file).display().to_string()));
     }
-    let old = spawn(&stage, 'a', "--id 1 --initialize").ready().await;
-    let batch = back_up(&stage).await;
+    let old = spawn(&runner, 'a', "--id 1 --initialize").ready().await;
+    let batch = back_up(&runner).await;
     for line in [
         "wallet --key alice.key rotate",
         "wallet --key alice.key rotate",
         BACKUP_COMMAND,
         "wallet --key bob.key rotate",
     ] {
-        run_json(&stage, 'a', line).await;
+        run_json(&runner, 'a', line).await;
     }
     drop(old);
-    assert_eq!(run_json(&stage, 'a', "verify backup backups/venue --key-file backup.key").await["policies"], 1);
-    assert_eq!(restore(&stage, "backups/venue --key-file backup.key", "newest").await["held"], true);
-    let unheld = restore(&stage, "plain", "unheld").await;
+    assert_eq!(run_json(&runner, 'a', "verify backup backups/venue --key-file backup.key").await["policies"], 1);
+    assert_eq!(restore(&runner, "backups/venue --key-file backup.key", "newest").await["held"], true);
+    let unheld = restore(&runner, "plain", "unheld").await;
     assert!(unheld["held"] == false && unheld["warnings"][0].as_str().unwrap().contains("--hold"), "{unheld}");
-    let restored = restore(&stage, &format!("backups/venue --key-file backup.key --until {batch}"), "d").await;
+    let restored = restore(&runner, &format!("backups/venue --key-file backup.key --until {batch}"), "d").await;
     assert!(restored["held"] == true && restored["lost_policy_changes"] == 2, "{restored}");
 
-    drop(spawn(&stage, 'd', "--id 4").ready().await);
-    let _d = spawn(&stage, 'd', "--id 4").ready().await;
-    let _e = spawn(&stage, 'e', &format!("--id 5 --members 4={} --advertise {}", stage.grpc('d'), stage.grpc('e')));
-    stage.http_status('e').await;
-    run_json(&stage, 'd', &format!("admin join 5 {}", stage.grpc('e'))).await;
+    drop(spawn(&runner, 'd', "--id 4").ready().await);
+    let _d = spawn(&runner, 'd', "--id 4").ready().await;
+    let _e = spawn(&runner, 'e', &format!("--id 5 --members 4={} --advertise {}", runner.grpc('d'), runner.grpc('e')));
+    runner.http_status('e').await;
+    run_json(&runner, 'd', &format!("admin join 5 {}", runner.grpc('e'))).await;
     for host in ['d', 'e'] {
-        let status = stage.ready(host).await;
+        let status = runner.ready(host).await;
         assert!(
             status["restore_held"] == true && status["warnings"].to_string().contains("admin resume"),
             "{status}"
         );
-        assert_response(&stage, host, "bob.key", "admin resume").await;
+        assert_response(&runner, host, "bob.key", "admin resume").await;
     }
     for expected in ["Changes reapplied: 2", "Changes reapplied: 0"] {
         let line = "seriatim admin reapply --repository /backups/venue --key-file backup.key --endpoint d:7400";
-        let printed = stage.run_ok(line).await;
+        let printed = runner.run_ok(line).await;
         assert!(printed.contains(expected), "{printed}");
     }
-    stage.run_ok("seriatim admin reapply bob.party --endpoint d:7400").await;
-    stage.run_ok("seriatim wallet --key carol.key --endpoint d:7400 rotate --prepare carol.request").await;
-    stage.run_ok("seriatim admin reapply carol.request --endpoint d:7400").await;
-    assert_eq!(run_json(&stage, 'e', "admin reapply .").await["applied"], 0);
-    assert_eq!(stage.run_ok("seriatim admin resume --endpoint d:7400").await, "the cluster is open\n");
-    assert!(run_json(&stage, 'e', "admin resume").await["done"].to_string().contains("not held"));
+    runner.run_ok("seriatim admin reapply bob.party --endpoint d:7400").await;
+    runner.run_ok("seriatim wallet --key carol.key --endpoint d:7400 rotate --prepare carol.request").await;
+    runner.run_ok("seriatim admin reapply carol.request --endpoint d:7400").await;
+    assert_eq!(run_json(&runner, 'e', "admin reapply .").await["applied"], 0);
+    assert_eq!(runner.run_ok("seriatim admin resume --endpoint d:7400").await, "the cluster is open\n");
+    assert!(run_json(&runner, 'e', "admin resume").await["done"].to_string().contains("not held"));
     for name in ["alice.key", "bob.key", "carol.key"] {
-        assert_response(&stage, 'e', name, "Rejected").await;
-        run_json(&stage, 'e', &format!("wallet --key {name} issue NEW 1")).await;
+        assert_response(&runner, 'e', name, "Rejected").await;
+        run_json(&runner, 'e', &format!("wallet --key {name} issue NEW 1")).await;
     }
-    stage.all_ran_in(SECTIONS);
+    runner.assert_all_ran_in(SECTIONS);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_from_before_policies_is_held_if_only_a_later_snapshot_has_a_rotation() {
-    let mut stage = RunbookRunner::new(PAGE);
-    stage.limit_protocol(Some("10"));
-    let old = spawn(&stage, 'a', "--id 1 --initialize").ready().await;
-    stage.limit_protocol(None);
-    let batch = back_up(&stage).await;
+    let mut runner = RunbookRunner::new(PAGE);
+    runner.limit_protocol(Some("10"));
+    let old = spawn(&runner, 'a', "--id 1 --initialize").ready().await;
+    runner.limit_protocol(None);
+    let batch = back_up(&runner).await;
     old.stop().await;
-    let old = spawn(&stage, 'a', "--id 1").ready().await;
+    let old = spawn(&runner, 'a', "--id 1").ready().await;
     for line in ["admin raise-protocol", "wallet --key alice.key rotate", BACKUP_COMMAND] {
-        run_json(&stage, 'a', line).await;
+        run_json(&runner, 'a', line).await;
     }
     drop(old);
-    fs::remove_dir_all(stage.path("backups/venue/log")).unwrap();
+    fs::remove_dir_all(runner.path("backups/venue/log")).unwrap();
     assert_eq!(
-        restore(&stage, &format!("backups/venue --key-file backup.key --until {batch}"), "d").await["held"],
+        restore(&runner, &format!("backups/venue --key-file backup.key --until {batch}"), "d").await["held"],
         true
     );
 
-    let _d = spawn(&stage, 'd', "--id 4").ready().await;
-    assert_response(&stage, 'd', "alice.key", "admin resume").await;
+    let _d = spawn(&runner, 'd', "--id 4").ready().await;
+    assert_response(&runner, 'd', "alice.key", "admin resume").await;
     // an operator who resumes too early does not expose a party whose rotation the restore has seen
-    assert!(run_json(&stage, 'd', "admin resume").await["done"].to_string().contains("1 party is blocked"));
-    assert_response(&stage, 'd', "alice.key", "is blocked").await;
-    assert_response(&stage, 'd', "bob.key", "Committed").await;
+    assert!(run_json(&runner, 'd', "admin resume").await["done"].to_string().contains("1 party is blocked"));
+    assert_response(&runner, 'd', "alice.key", "is blocked").await;
+    assert_response(&runner, 'd', "bob.key", "Committed").await;
     let reapply = "admin reapply --repository backups/venue --key-file backup.key";
-    assert!(stderr_text(&try_run(&stage, 'd', reapply).await).contains("raise-protocol"));
-    run_json(&stage, 'd', "admin raise-protocol").await;
-    assert_eq!(run_json(&stage, 'd', reapply).await["applied"], 1);
-    assert_response(&stage, 'd', "alice.key", "Rejected").await;
-    assert_eq!(stage.status('d').await["blocked_parties"], serde_json::json!([]));
+    assert!(stderr_text(&try_run(&runner, 'd', reapply).await).contains("raise-protocol"));
+    run_json(&runner, 'd', "admin raise-protocol").await;
+    assert_eq!(run_json(&runner, 'd', reapply).await["applied"], 1);
+    assert_response(&runner, 'd', "alice.key", "Rejected").await;
+    assert_eq!(runner.status('d').await["blocked_parties"], serde_json::json!([]));
 }

@@ -9,8 +9,8 @@ use super::runner::{LEDGER, RunbookRunner, RunningProcess, run, stderr_text};
 pub(crate) const INITIAL_HOSTS: &str = "abc";
 
 /// Creates a key file if it does not exist. Returns its path and the public key.
-pub(crate) async fn key_file(stage: &RunbookRunner, name: &str) -> (String, String) {
-    let path = stage.path("keys").join(name).display().to_string();
+pub(crate) async fn key_file(runner: &RunbookRunner, name: &str) -> (String, String) {
+    let path = runner.path("keys").join(name).display().to_string();
     let output = run(&["key", &path]).await;
     assert!(output.status.success(), "{}", stderr_text(&output));
     (path, String::from_utf8(output.stdout).unwrap().trim().to_owned())
@@ -27,43 +27,43 @@ pub(crate) fn to_strings(arguments: &[&str]) -> Vec<String> {
 }
 
 /// The addresses of the first three nodes.
-pub(crate) fn node_addresses(stage: &RunbookRunner) -> String {
-    INITIAL_HOSTS.chars().map(|letter| stage.grpc(letter).to_owned()).collect::<Vec<_>>().join(",")
+pub(crate) fn node_addresses(runner: &RunbookRunner) -> String {
+    INITIAL_HOSTS.chars().map(|letter| runner.grpc(letter).to_owned()).collect::<Vec<_>>().join(",")
 }
 
 /// Starts a validator on machine v, and waits until it is ready.
-pub(crate) async fn validator(stage: &RunbookRunner, key_file: &str) -> RunningProcess {
-    spawn_validator(stage, key_file).ready().await
+pub(crate) async fn validator(runner: &RunbookRunner, key_file: &str) -> RunningProcess {
+    spawn_validator(runner, key_file).ready().await
 }
 
-pub(crate) fn spawn_validator(stage: &RunbookRunner, key_file: &str) -> RunningProcess {
-    let (host, nodes) = (&stage.hosts[&'v'], node_addresses(stage));
+pub(crate) fn spawn_validator(runner: &RunbookRunner, key_file: &str) -> RunningProcess {
+    let (host, nodes) = (&runner.hosts[&'v'], node_addresses(runner));
     let arguments =
         ["validator", "--cluster", LEDGER, "--key-file", key_file, "--nodes", &nodes, "--listen", &host.grpc];
-    stage.spawn("validator", to_strings(&[&arguments[..], &["--http-listen", &host.http]].concat()))
+    runner.spawn("validator", to_strings(&[&arguments[..], &["--http-listen", &host.http]].concat()))
 }
 
 /// Starts a prover that follows the first three nodes, and waits until it is ready.
 pub(crate) async fn prover(
-    stage: &RunbookRunner,
+    runner: &RunbookRunner,
     name: &str,
     key_file: &str,
     data_dir: &str,
     http: &str,
 ) -> RunningProcess {
-    spawn_prover(stage, name, key_file, data_dir, http).ready().await
+    spawn_prover(runner, name, key_file, data_dir, http).ready().await
 }
 
 pub(crate) fn spawn_prover(
-    stage: &RunbookRunner,
+    runner: &RunbookRunner,
     name: &str,
     key_file: &str,
     data_dir: &str,
     http: &str,
 ) -> RunningProcess {
-    let nodes = node_addresses(stage);
+    let nodes = node_addresses(runner);
     let arguments = ["prover", "--cluster", LEDGER, "--key-file", key_file, "--nodes", &nodes, "--data-dir", data_dir];
-    stage.spawn(name, to_strings(&[&arguments[..], &["--http-listen", http]].concat()))
+    runner.spawn(name, to_strings(&[&arguments[..], &["--http-listen", http]].concat()))
 }
 
 /// A validator's state as a node reports it, and the number of bundles that it has validated for that node.
@@ -80,9 +80,9 @@ pub(crate) fn last_attested_batch(status: &Value, prover: &str) -> Option<u64> {
 }
 
 /// Waits until the first three nodes run and their keys are registered. Returns the keys.
-pub(crate) async fn wait_for_node_keys(stage: &RunbookRunner) -> Vec<String> {
-    stage.wait_for_leader(INITIAL_HOSTS).await;
-    let endpoint = stage.grpc('a').to_owned();
+pub(crate) async fn wait_for_node_keys(runner: &RunbookRunner) -> Vec<String> {
+    runner.wait_for_leader(INITIAL_HOSTS).await;
+    let endpoint = runner.grpc('a').to_owned();
     eventually(|| async {
         let shown = run(&["admin", "members", "--json", "--endpoint", &endpoint]).await;
         let shown: Value = serde_json::from_slice(&shown.stdout).ok()?;
@@ -94,9 +94,9 @@ pub(crate) async fn wait_for_node_keys(stage: &RunbookRunner) -> Vec<String> {
 }
 
 /// Removes the nodes' own keys from the validators, so that a missing validator is noticed. Returns the nodes' keys.
-pub(crate) async fn require_validator(stage: &RunbookRunner, validator: &str) -> Vec<String> {
-    let keys = wait_for_node_keys(stage).await;
-    let endpoint = stage.grpc('a').to_owned();
+pub(crate) async fn require_validator(runner: &RunbookRunner, validator: &str) -> Vec<String> {
+    let keys = wait_for_node_keys(runner).await;
+    let endpoint = runner.grpc('a').to_owned();
     run_ok(&["admin", "add-validator", validator, "--endpoint", &endpoint]).await;
     run_ok(&["admin", "remove-validator", &keys.join(","), "--endpoint", &endpoint]).await;
     keys

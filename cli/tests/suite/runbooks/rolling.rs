@@ -15,27 +15,27 @@ pub(crate) struct RollingCluster(BTreeMap<char, RunningProcess>);
 
 impl RollingCluster {
     /// Starts all three nodes, and waits for a leader.
-    pub(crate) async fn start_all(stage: &mut RunbookRunner) -> Self {
+    pub(crate) async fn start_all(runner: &mut RunbookRunner) -> Self {
         let mut rolling = Self(BTreeMap::new());
         for letter in "abc".chars() {
-            rolling.run(stage, letter);
+            rolling.run(runner, letter);
         }
-        stage.wait_for_leader("abc").await;
+        runner.wait_for_leader("abc").await;
         rolling
     }
 
-    fn run(&mut self, stage: &mut RunbookRunner, letter: char) {
+    fn run(&mut self, runner: &mut RunbookRunner, letter: char) {
         let started = if letter == 'a' {
-            stage.spawn_line('a', START_NODE_A_COMMAND)
+            runner.spawn_line('a', START_NODE_A_COMMAND)
         } else {
-            stage.spawn_initial_node(node_id_of(letter), &[])
+            runner.spawn_initial_node(node_id_of(letter), &[])
         };
         self.0.insert(letter, started);
     }
 
     /// Waits until all nodes are ready, as the runbook requires, then stops one node gracefully.
-    pub(crate) async fn stop(&mut self, stage: &mut RunbookRunner, letter: char) {
-        stage
+    pub(crate) async fn stop(&mut self, runner: &mut RunbookRunner, letter: char) {
+        runner
             .retry_until(STATUS_COMMAND, |shown| shown.lines().filter(|line| line.contains("ready")).count() == 3)
             .await;
         self.0.remove(&letter).unwrap().stop().await;
@@ -43,9 +43,9 @@ impl RollingCluster {
 
     /// Whether a node's log names that node as the most recent leader. After a graceful stop, this means that the node
     /// did not transfer leadership.
-    pub(crate) fn stopped_as_leader(stage: &RunbookRunner, letter: char) -> bool {
+    pub(crate) fn stopped_as_leader(runner: &RunbookRunner, letter: char) -> bool {
         let name = if letter == 'a' { "a.log".to_owned() } else { format!("node-{}.log", node_id_of(letter)) };
-        let log = fs::read_to_string(stage.path(&name)).unwrap();
+        let log = fs::read_to_string(runner.path(&name)).unwrap();
         let last = log.lines().rfind(|line| line.contains(" at ") && line.contains(" is the leader")).unwrap();
         last.contains(&format!("node {} at ", node_id_of(letter)))
     }
@@ -65,9 +65,9 @@ impl RollingCluster {
     }
 
     /// Starts a node again, and waits until it is ready.
-    pub(crate) async fn start(&mut self, stage: &mut RunbookRunner, letter: char) {
-        self.run(stage, letter);
-        let printed = stage.run_ok_on(letter, "seriatim health ready --http 127.0.0.1:7480 --within 2min").await;
+    pub(crate) async fn start(&mut self, runner: &mut RunbookRunner, letter: char) {
+        self.run(runner, letter);
+        let printed = runner.run_ok_on(letter, "seriatim health ready --http 127.0.0.1:7480 --within 2min").await;
         assert_eq!(printed, "ready\n");
     }
 }

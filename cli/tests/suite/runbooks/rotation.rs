@@ -35,7 +35,7 @@ struct SubmissionLoad {
 }
 
 impl SubmissionLoad {
-    fn start(stage: &RunbookRunner) -> Self {
+    fn start(runner: &RunbookRunner) -> Self {
         let (outcomes, stopping) = (Arc::<Mutex<AcknowledgedOutcomes>>::default(), Arc::<AtomicBool>::default());
         let throttle = LoadThrottle::default();
         let submit = |client: Client| {
@@ -50,7 +50,7 @@ impl SubmissionLoad {
                 }
             }
         };
-        let tasks = (0..3).map(|_| tokio::spawn(submit(stage.client(INITIAL_HOSTS)))).collect();
+        let tasks = (0..3).map(|_| tokio::spawn(submit(runner.client(INITIAL_HOSTS)))).collect();
         Self { outcomes, stopping, throttle, tasks }
     }
 
@@ -75,8 +75,8 @@ impl SubmissionLoad {
 }
 
 /// Submits a transaction to one node, which must have it certified.
-async fn submit_at(stage: &RunbookRunner, letter: char) {
-    let client = stage.client(&letter.to_string());
+async fn submit_at(runner: &RunbookRunner, letter: char) {
+    let client = runner.client(&letter.to_string());
     let transaction = issue(&client, &key(1), key(3).party(), 1).await;
     let outcome = with_timeout(client.submit(&transaction)).await;
     assert!(outcome.is_committed(), "{outcome:?}");
@@ -97,61 +97,61 @@ fn metric(http: &str, name: &str) -> Option<f64> {
 /// Rotates the validator's key by replacing its process. While both keys are valid, a node is restarted and the old validator
 /// killed.
 async fn rotate_validator_key(
-    stage: &mut RunbookRunner,
+    runner: &mut RunbookRunner,
     load: &SubmissionLoad,
     old: RunningProcess,
     node: RunningProcess,
 ) -> [RunningProcess; 2] {
-    let (_, old_key) = key_file(stage, "validator-1.key").await;
-    let printed = stage.run_ok("seriatim key /etc/seriatim/validator-2.key").await;
+    let (_, old_key) = key_file(runner, "validator-1.key").await;
+    let printed = runner.run_ok("seriatim key /etc/seriatim/validator-2.key").await;
     let new_key = printed.trim().to_owned();
-    assert_eq!(stage.run_ok("seriatim key /etc/seriatim/validator-1.key").await.trim(), old_key);
-    stage.replacements.extend([("OLD-VALIDATOR-KEY", old_key.clone()), ("NEW-VALIDATOR-KEY", new_key.clone())]);
+    assert_eq!(runner.run_ok("seriatim key /etc/seriatim/validator-1.key").await.trim(), old_key);
+    runner.replacements.extend([("OLD-VALIDATOR-KEY", old_key.clone()), ("NEW-VALIDATOR-KEY", new_key.clone())]);
 
-    assert_eq!(stage.run_ok("seriatim admin add-validator NEW-VALIDATOR-KEY --endpoint a:7400").await, "1 added\n");
+    assert_eq!(runner.run_ok("seriatim admin add-validator NEW-VALIDATOR-KEY --endpoint a:7400").await, "1 added\n");
     load.wait_for_progress().await;
     drop(node);
     load.wait_for_progress().await;
     let line = "seriatim validator --cluster venue --key-file /etc/seriatim/validator-2.key --nodes \
                 a:7400,b:7400,c:7400 --listen 0.0.0.0:7501 --http-listen 0.0.0.0:7581 --advertise v:7501";
-    let new = stage.start(SECOND_VALIDATOR_HOST, line).await;
-    let node = stage.start_initial_node(3).await;
+    let new = runner.start(SECOND_VALIDATOR_HOST, line).await;
+    let node = runner.start_initial_node(3).await;
     for letter in INITIAL_HOSTS.chars() {
         let used = || async {
-            submit_at(stage, letter).await;
-            let (state, bundles) = validator_state(&stage.status(letter).await, &new_key)?;
+            submit_at(runner, letter).await;
+            let (state, bundles) = validator_state(&runner.status(letter).await, &new_key)?;
             (state == "healthy" && bundles > 0).then_some(())
         };
         eventually(used).await;
     }
     for letter in INITIAL_HOSTS.chars() {
         let is_healthy = |shown: &str| shown.lines().any(|row| row.contains(&new_key) && row.contains("healthy"));
-        stage.retry_until(&format!("seriatim admin status --endpoint {letter}:7400"), is_healthy).await;
+        runner.retry_until(&format!("seriatim admin status --endpoint {letter}:7400"), is_healthy).await;
     }
     // Kill the old validator while it is validating bundles.
     drop(old);
     load.wait_for_progress().await;
-    let printed = stage.run_ok("seriatim admin remove-validator OLD-VALIDATOR-KEY --endpoint a:7400").await;
+    let printed = runner.run_ok("seriatim admin remove-validator OLD-VALIDATOR-KEY --endpoint a:7400").await;
     assert_eq!(printed, "1 removed\n");
     load.wait_for_progress().await;
     let is_retired = |status: &Value| validator_state(status, &old_key).is_none_or(|(state, _)| state == "unknown key");
-    let status = eventually(|| async { Some(stage.status('a').await).filter(is_retired) }).await;
+    let status = eventually(|| async { Some(runner.status('a').await).filter(is_retired) }).await;
     assert_eq!(configured_validators(&status), BTreeSet::from([new_key]));
     [new, node]
 }
 
 /// A validator with the retired key returns, and must get no bundles.
-async fn check_old_validator_gets_no_bundles(stage: &RunbookRunner, load: &SubmissionLoad) -> RunningProcess {
-    let (file, old_key) = key_file(stage, "validator-1.key").await;
-    let returned = spawn_validator(stage, &file);
-    let host = stage.hosts[&'v'].clone();
+async fn check_old_validator_gets_no_bundles(runner: &RunbookRunner, load: &SubmissionLoad) -> RunningProcess {
+    let (file, old_key) = key_file(runner, "validator-1.key").await;
+    let returned = spawn_validator(runner, &file);
+    let host = runner.hosts[&'v'].clone();
     for letter in INITIAL_HOSTS.chars() {
         let is_unknown = || async {
-            let (state, _) = validator_state(&stage.status(letter).await, &old_key)?;
+            let (state, _) = validator_state(&runner.status(letter).await, &old_key)?;
             (state == "unknown key").then_some(())
         };
         eventually(is_unknown).await;
-        submit_at(stage, letter).await;
+        submit_at(runner, letter).await;
     }
     load.wait_for_progress().await;
     let checked = || async { metric(&host.http, "seriatim_validation_transactions_total") };
@@ -160,31 +160,31 @@ async fn check_old_validator_gets_no_bundles(stage: &RunbookRunner, load: &Submi
 }
 
 /// Rotates the prover's key. The old process is killed before the new one continues.
-async fn rotate_prover_key(stage: &mut RunbookRunner, load: &SubmissionLoad, old: RunningProcess) -> RunningProcess {
-    let (_, old_key) = key_file(stage, "prover-1.key").await;
-    let new_key = stage.run_ok("seriatim key /etc/seriatim/prover-2.key").await.trim().to_owned();
-    assert_eq!(stage.run_ok("seriatim key /etc/seriatim/prover-1.key").await.trim(), old_key);
-    stage.replacements.extend([("OLD-PROVER-KEY", old_key.clone()), ("NEW-PROVER-KEY", new_key.clone())]);
-    let trust = stage.path("trust.toml").display().to_string();
-    super::roles::run_ok(&["trust", "init", "--trust", &trust, "--endpoint", stage.grpc('a')]).await;
-    stage.environment.push(("SERIATIM_TRUST", trust));
-    assert_eq!(stage.run_ok("seriatim admin add-prover NEW-PROVER-KEY --endpoint a:7400").await, "1 added\n");
-    eventually(|| async { last_attested_batch(&stage.status('a').await, &old_key).filter(|batch| *batch > 0) }).await;
+async fn rotate_prover_key(runner: &mut RunbookRunner, load: &SubmissionLoad, old: RunningProcess) -> RunningProcess {
+    let (_, old_key) = key_file(runner, "prover-1.key").await;
+    let new_key = runner.run_ok("seriatim key /etc/seriatim/prover-2.key").await.trim().to_owned();
+    assert_eq!(runner.run_ok("seriatim key /etc/seriatim/prover-1.key").await.trim(), old_key);
+    runner.replacements.extend([("OLD-PROVER-KEY", old_key.clone()), ("NEW-PROVER-KEY", new_key.clone())]);
+    let trust = runner.path("trust.toml").display().to_string();
+    super::roles::run_ok(&["trust", "init", "--trust", &trust, "--endpoint", runner.grpc('a')]).await;
+    runner.environment.push(("SERIATIM_TRUST", trust));
+    assert_eq!(runner.run_ok("seriatim admin add-prover NEW-PROVER-KEY --endpoint a:7400").await, "1 added\n");
+    eventually(|| async { last_attested_batch(&runner.status('a').await, &old_key).filter(|batch| *batch > 0) }).await;
     // Kill the old prover while it has proofs that are not attested yet.
     drop(old);
     load.wait_for_progress().await;
     let line = "seriatim prover --cluster venue --key-file /etc/seriatim/prover-2.key --succeeds OLD-PROVER-KEY \
                 --nodes a:7400,b:7400,c:7400 --data-dir /var/lib/seriatim-prover --http-listen 0.0.0.0:7680";
-    let new = stage.start(PROVER_HOST, line).await;
+    let new = runner.start(PROVER_HOST, line).await;
     let caught_up = || async {
-        let status = stage.status('a').await;
+        let status = runner.status('a').await;
         let (old, new) = (last_attested_batch(&status, &old_key)?, last_attested_batch(&status, &new_key)?);
         (new > old).then_some(())
     };
     eventually(caught_up).await;
-    let shown = stage.run_ok("seriatim admin status --endpoint a:7400").await;
+    let shown = runner.run_ok("seriatim admin status --endpoint a:7400").await;
     assert!(shown.contains("provers: 2 keys") && shown.contains(&new_key), "{shown}");
-    let printed = stage.run_ok("seriatim admin remove-prover OLD-PROVER-KEY --endpoint a:7400").await;
+    let printed = runner.run_ok("seriatim admin remove-prover OLD-PROVER-KEY --endpoint a:7400").await;
     assert_eq!(printed, "1 removed\n");
     load.wait_for_progress().await;
     new
@@ -192,8 +192,8 @@ async fn rotate_prover_key(stage: &mut RunbookRunner, load: &SubmissionLoad, old
 
 /// The attestations of both keys form one chain, each key counts for its own part, and new attestations of the old key are
 /// refused.
-async fn check_old_attestations(stage: &mut RunbookRunner, client: &Client, node_keys: &[String]) {
-    let (file, old_key) = key_file(stage, "prover-1.key").await;
+async fn check_old_attestations(runner: &mut RunbookRunner, client: &Client, node_keys: &[String]) {
+    let (file, old_key) = key_file(runner, "prover-1.key").await;
     let old: Party = old_key.parse().unwrap();
     let attestations = client.attestations(1).await.unwrap();
     let mut next = 1;
@@ -214,13 +214,13 @@ async fn check_old_attestations(stage: &mut RunbookRunner, client: &Client, node
     assert_eq!(refused.kind, ProblemKind::AttestationRefused, "{refused}");
     assert!(refused.message.contains("is not a trusted prover"), "{refused}");
 
-    let (endpoint, node_keys) = (stage.grpc('a').to_owned(), node_keys.join(","));
+    let (endpoint, node_keys) = (runner.grpc('a').to_owned(), node_keys.join(","));
     let status = super::runner::run(&["admin", "status", "--json", "--endpoint", &endpoint]).await;
     let status: serde_json::Value = serde_json::from_slice(&status.stdout).unwrap();
-    stage.replacements.push(("FINGERPRINT", status["fingerprint"].as_str().unwrap().to_owned()));
-    let accepted = stage.run_ok("seriatim trust update --accept FINGERPRINT --endpoint a:7400").await;
+    runner.replacements.push(("FINGERPRINT", status["fingerprint"].as_str().unwrap().to_owned()));
+    let accepted = runner.run_ok("seriatim trust update --accept FINGERPRINT --endpoint a:7400").await;
     assert!(accepted.contains(&format!("prover {old_key} is removed")), "{accepted}");
-    let trust = stage.path("trust.toml").display().to_string();
+    let trust = runner.path("trust.toml").display().to_string();
     super::roles::run_ok(&["verify", "ledger", "--trust", &trust, "--endpoint", &endpoint]).await;
     let verify = |key: String, to: Option<u64>| {
         let base_arguments =
@@ -240,46 +240,46 @@ async fn check_old_attestations(stage: &mut RunbookRunner, client: &Client, node
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_runbook_commands_rotate_keys_under_load() {
-    let mut stage = RunbookRunner::new(PAGE);
-    let keys = stage.path("keys").display().to_string();
-    let (second, host) = (stage.hosts[&SECOND_VALIDATOR_HOST].clone(), stage.hosts[&PROVER_HOST].clone());
-    stage.replacements.extend([
+    let mut runner = RunbookRunner::new(PAGE);
+    let keys = runner.path("keys").display().to_string();
+    let (second, host) = (runner.hosts[&SECOND_VALIDATOR_HOST].clone(), runner.hosts[&PROVER_HOST].clone());
+    runner.replacements.extend([
         ("/etc/seriatim", keys),
         ("0.0.0.0:7501", second.grpc.clone()),
         ("v:7501", second.grpc),
         ("0.0.0.0:7581", second.http),
         ("0.0.0.0:7680", host.http.clone()),
     ]);
-    fs::create_dir(stage.path("keys")).unwrap();
-    let (validator_file, validator_key) = key_file(&stage, "validator-1.key").await;
-    let (prover_file, prover_key) = key_file(&stage, "prover-1.key").await;
-    let mut first: Vec<RunningProcess> = stage.start_cluster(&[]).await.into();
-    let node_keys = require_validator(&stage, &validator_key).await;
-    run_ok(&["admin", "add-prover", &prover_key, "--endpoint", stage.grpc('a')]).await;
-    let validating = validator(&stage, &validator_file).await;
+    fs::create_dir(runner.path("keys")).unwrap();
+    let (validator_file, validator_key) = key_file(&runner, "validator-1.key").await;
+    let (prover_file, prover_key) = key_file(&runner, "prover-1.key").await;
+    let mut first: Vec<RunningProcess> = runner.start_cluster(&[]).await.into();
+    let node_keys = require_validator(&runner, &validator_key).await;
+    run_ok(&["admin", "add-prover", &prover_key, "--endpoint", runner.grpc('a')]).await;
+    let validating = validator(&runner, &validator_file).await;
     let data_dir = format!("{}-prover", host.data.display());
-    let proving = prover(&stage, "old-prover", &prover_file, &data_dir, &host.http).await;
+    let proving = prover(&runner, "old-prover", &prover_file, &data_dir, &host.http).await;
 
     // Transactions get no response until a validator is available.
-    let client = stage.client(INITIAL_HOSTS);
+    let client = runner.client(INITIAL_HOSTS);
     let transaction = issue(&client, &key(1), key(2).party(), 1).await;
     let first_outcome = eventually(|| async {
         let outcome = client.submit(&transaction).await;
         outcome.is_committed().then_some(outcome)
     })
     .await;
-    let load = SubmissionLoad::start(&stage);
+    let load = SubmissionLoad::start(&runner);
     load.wait_for_progress().await;
     let node = first.pop().unwrap();
-    let _validators = rotate_validator_key(&mut stage, &load, validating, node).await;
-    let _returned = check_old_validator_gets_no_bundles(&stage, &load).await;
-    let _prover = rotate_prover_key(&mut stage, &load, proving).await;
-    check_old_attestations(&mut stage, &client, &node_keys).await;
+    let _validators = rotate_validator_key(&mut runner, &load, validating, node).await;
+    let _returned = check_old_validator_gets_no_bundles(&runner, &load).await;
+    let _prover = rotate_prover_key(&mut runner, &load, proving).await;
+    check_old_attestations(&mut runner, &client, &node_keys).await;
 
     // the old prover returns and waits, because its key is no longer configured
-    let elsewhere = stage.path("elsewhere").display().to_string();
-    let _refused = spawn_prover(&stage, "refused-prover", &prover_file, &elsewhere, &stage.hosts[&'d'].http);
-    let log = stage.path("refused-prover.log");
+    let elsewhere = runner.path("elsewhere").display().to_string();
+    let _refused = spawn_prover(&runner, "refused-prover", &prover_file, &elsewhere, &runner.hosts[&'d'].http);
+    let log = runner.path("refused-prover.log");
     let refused = || async { fs::read_to_string(&log).ok()?.contains("key is not configured").then_some(()) };
     eventually(refused).await;
     load.wait_for_progress().await;
@@ -293,5 +293,5 @@ async fn the_runbook_commands_rotate_keys_under_load() {
     let status = client.proof_status(Consistency::Linearizable).await.unwrap();
     assert!(status.provers.iter().all(|prover| prover.alarm.is_none()), "{status:?}");
     println!("{} transactions while two keys were exchanged", committed.len());
-    stage.all_ran();
+    runner.assert_all_ran();
 }

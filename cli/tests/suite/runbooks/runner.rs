@@ -100,9 +100,9 @@ impl RunbookRunner {
     /// Creates a runner with long election timeouts, so that a busy machine does not cause elections.
     pub(crate) fn new(runbook: &'static str) -> Self {
         let (name, value) = LONG_ELECTION_TIMEOUT;
-        let mut stage = Self::with_quick_elections(runbook);
-        stage.environment.push((name, value.to_owned()));
-        stage
+        let mut runner = Self::with_quick_elections(runbook);
+        runner.environment.push((name, value.to_owned()));
+        runner
     }
 
     /// Creates a runner with the default election timeout. The test must not assume that the leader stays the same.
@@ -355,13 +355,13 @@ impl RunbookRunner {
     }
 
     /// Asserts that every command in the runbook was run. A runbook's test calls this last.
-    pub(crate) fn all_ran(&self) {
+    pub(crate) fn assert_all_ran(&self) {
         let commands: BTreeSet<String> = commands_of(self.runbook).into_iter().map(str::to_owned).collect();
         assert_eq!(self.executed_commands, commands, "every command of the page was run, and no other counts as one");
     }
 
     /// Asserts that every command in the given sections was run, for runbooks that several tests share.
-    pub(crate) fn all_ran_in(&self, titles: &[&str]) {
+    pub(crate) fn assert_all_ran_in(&self, titles: &[&str]) {
         let sections = sections_of(self.runbook).filter(|(title, _)| titles.contains(title));
         let commands: BTreeSet<String> = sections.flat_map(|(_, text)| commands_of(text)).map(str::to_owned).collect();
         assert_eq!(self.executed_commands, commands, "every command of {titles:?} was run, and no other counts as one");

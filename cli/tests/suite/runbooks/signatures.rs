@@ -21,17 +21,17 @@ fn combined_output(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 
-fn path(stage: &RunbookRunner, name: &str) -> String {
-    stage.path(name).display().to_string()
+fn path(runner: &RunbookRunner, name: &str) -> String {
+    runner.path(name).display().to_string()
 }
 
 /// Configures and starts a prover that follows these nodes. Returns its key, too.
-async fn start_prover(stage: &RunbookRunner, nodes: &str) -> (RunningProcess, String) {
-    let (file, key) = key_file(stage, "prover.key").await;
-    run_ok(&["admin", "add-prover", &key, "--endpoint", stage.grpc('a')]).await;
-    let (data, http) = (path(stage, "prover"), &stage.hosts[&'v'].http);
+async fn start_prover(runner: &RunbookRunner, nodes: &str) -> (RunningProcess, String) {
+    let (file, key) = key_file(runner, "prover.key").await;
+    run_ok(&["admin", "add-prover", &key, "--endpoint", runner.grpc('a')]).await;
+    let (data, http) = (path(runner, "prover"), &runner.hosts[&'v'].http);
     let arguments = ["prover", "--cluster", LEDGER, "--key-file", &file, "--nodes", nodes, "--data-dir", &data];
-    (stage.spawn("prover", to_strings(&[&arguments[..], &["--http-listen", http]].concat())), key)
+    (runner.spawn("prover", to_strings(&[&arguments[..], &["--http-listen", http]].concat())), key)
 }
 
 /// Runs a command that must fail and print all of the expected texts.
@@ -46,16 +46,16 @@ async fn assert_fails(arguments: &[&str], expected_texts: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_forged_signature_that_a_validator_certifies_is_refuted_with_its_transaction() {
-    let stage = RunbookRunner::new("");
-    let _nodes = stage.start_cluster(&[]).await;
-    let (client, all) = (stage.client(INITIAL_HOSTS), node_addresses(&stage));
+    let runner = RunbookRunner::new("");
+    let _nodes = runner.start_cluster(&[]).await;
+    let (client, all) = (runner.client(INITIAL_HOSTS), node_addresses(&runner));
     start_approving_validator(LEDGER, &key(66), &all.split(',').map(str::to_owned).collect::<Vec<_>>()).await;
-    let node_keys = require_validator(&stage, &key(66).party().to_string()).await.join(",");
-    let (_prover, prover) = start_prover(&stage, &all).await;
-    let (repository, honest) = (path(&stage, "repository"), commit_sample_transaction(&client).await);
+    let node_keys = require_validator(&runner, &key(66).party().to_string()).await.join(",");
+    let (_prover, prover) = start_prover(&runner, &all).await;
+    let (repository, honest) = (path(&runner, "repository"), commit_sample_transaction(&client).await);
     let backups = ["backups", "run", &repository, "--log-every", "1s", "--endpoint", &all];
-    let backups = stage
-        .start_process("backups", to_strings(&[&backups[..], &["--http-listen", &stage.hosts[&'f'].http]].concat()))
+    let backups = runner
+        .start_process("backups", to_strings(&[&backups[..], &["--http-listen", &runner.hosts[&'f'].http]].concat()))
         .await;
     let until = honest.to_string();
     let before_the_theft = ["verify", "backup", &repository, "--until", &until, "--json"];
@@ -84,28 +84,28 @@ async fn a_forged_signature_that_a_validator_certifies_is_refuted_with_its_trans
     eventually(|| async { (!run(&["verify", "backup", &repository]).await.status.success()).then_some(()) }).await;
     backups.stop().await;
     assert_fails(&["verify", "backup", &repository, "--json"], &[&id, "SignatureFalse"]).await;
-    let (data, single) = (path(&stage, "restored"), path(&stage, "single"));
-    let restore = ["restore", &repository, "--cluster", LEDGER, "--id", "4", "--advertise", stage.grpc('d')];
+    let (data, single) = (path(&runner, "restored"), path(&runner, "single"));
+    let restore = ["restore", &repository, "--cluster", LEDGER, "--id", "4", "--advertise", runner.grpc('d')];
     assert_fails(&[&restore[..], &["--data-dir", &data]].concat(), &[&id, &format!("--until {}", batch - 1)]).await;
     run_ok(&before_the_theft).await;
-    stage.client("a").position(Consistency::Linearizable).await.unwrap();
-    run_ok(&["admin", "backup", &single, "--endpoint", stage.grpc('a')]).await;
+    runner.client("a").position(Consistency::Linearizable).await.unwrap();
+    run_ok(&["admin", "backup", &single, "--endpoint", runner.grpc('a')]).await;
     assert_fails(&["verify", "backup", &single], &finding).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_corrupts_a_signature_is_identified_by_the_prover_and_the_commands() {
-    let stage = RunbookRunner::new("");
-    let _nodes = stage.start_cluster(&[]).await;
-    let (client, node_keys) = (stage.client(INITIAL_HOSTS), wait_for_node_keys(&stage).await.join(","));
+    let runner = RunbookRunner::new("");
+    let _nodes = runner.start_cluster(&[]).await;
+    let (client, node_keys) = (runner.client(INITIAL_HOSTS), wait_for_node_keys(&runner).await.join(","));
     let transaction = issue(&client, &key(1), key(2).party(), 5).await;
     let (batch, id) = (commit(&client, &transaction).await, transaction.id().to_string());
     let corruption = replace_signature(signature_of(&transaction), Signature::from_bytes([3; 64]));
-    let byzantine_node = start_byzantine_node(stage.grpc('a'), corruption).await;
-    let all = [&byzantine_node, stage.grpc('b'), stage.grpc('c')].join(",");
-    let (_prover, prover) = start_prover(&stage, &all).await;
-    eventually(|| async { last_attested_batch(&stage.status('b').await, &prover).filter(|last| *last > batch) }).await;
-    let log = std::fs::read_to_string(stage.path("prover.log")).unwrap();
+    let byzantine_node = start_byzantine_node(runner.grpc('a'), corruption).await;
+    let all = [&byzantine_node, runner.grpc('b'), runner.grpc('c')].join(",");
+    let (_prover, prover) = start_prover(&runner, &all).await;
+    eventually(|| async { last_attested_batch(&runner.status('b').await, &prover).filter(|last| *last > batch) }).await;
+    let log = std::fs::read_to_string(runner.path("prover.log")).unwrap();
     assert!(
         log.lines().any(|line| ["ALARM", &byzantine_node, &id].iter().all(|part| line.contains(part))),
         "{log}"
@@ -113,7 +113,7 @@ async fn a_node_that_corrupts_a_signature_is_identified_by_the_prover_and_the_co
     assert_eq!(client.proof_status(Consistency::Linearizable).await.unwrap().provers[0].alarm, None);
 
     // The audit starts at the Byzantine node, and continues with the other members.
-    let evidence = path(&stage, "evidence");
+    let evidence = path(&runner, "evidence");
     let verify = ["verify", "ledger", "--cluster", LEDGER, "--node-key", &node_keys, "--prover-key", &prover];
     let forgery_warning = format!("node {byzantine_node} served false data for batch {batch}");
     let verified = run(&[&verify[..], &["--endpoint", &byzantine_node, "--save-evidence", &evidence]].concat()).await;
@@ -131,7 +131,7 @@ async fn a_node_that_corrupts_a_signature_is_identified_by_the_prover_and_the_co
     );
 
     let (attestation, file) =
-        (client.attestations_of(batch).await.unwrap().remove(0).attestation, path(&stage, "attestation"));
+        (client.attestations_of(batch).await.unwrap().remove(0).attestation, path(&runner, "attestation"));
     std::fs::write(&file, canonical_bytes(&attestation)).unwrap();
     let check = ["verify", "attestation", &file, "--prover-key", &prover, "--evidence", &evidence];
     let checked: Value = serde_json::from_slice(&run(&[&check[..], &["--json"]].concat()).await.stdout).unwrap();

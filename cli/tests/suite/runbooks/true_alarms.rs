@@ -17,52 +17,52 @@ const SECTIONS: &[&str] = &["Find out whether the prover is right", "If the prov
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_ledger_that_committed_a_forged_transaction_is_restored_to_a_clean_audit() {
-    let mut stage = new_runner(PAGE);
-    let old_nodes = stage.start_cluster(&[]).await;
-    let (client, all, faulty) = (stage.client("abc"), node_addresses(&stage), key(66));
+    let mut runner = new_runner(PAGE);
+    let old_nodes = runner.start_cluster(&[]).await;
+    let (client, all, faulty) = (runner.client("abc"), node_addresses(&runner), key(66));
     start_approving_validator(LEDGER, &faulty, &all.split(',').map(str::to_owned).collect::<Vec<_>>()).await;
-    let node_keys = require_validator(&stage, &faulty.party().to_string()).await.join(",");
-    let (prover_file, prover_key) = key_file(&stage, "prover.key").await;
-    assert_succeeds(&stage, &format!("admin add-prover {prover_key}")).await;
-    let directory = format!("{}-prover", stage.hosts[&PROVER_HOST].data.display());
-    let proving = prover(&stage, "prover", &prover_file, &directory, &stage.hosts[&PROVER_HOST].http).await;
-    assert_succeeds(&stage, "trust init").await;
+    let node_keys = require_validator(&runner, &faulty.party().to_string()).await.join(",");
+    let (prover_file, prover_key) = key_file(&runner, "prover.key").await;
+    assert_succeeds(&runner, &format!("admin add-prover {prover_key}")).await;
+    let directory = format!("{}-prover", runner.hosts[&PROVER_HOST].data.display());
+    let proving = prover(&runner, "prover", &prover_file, &directory, &runner.hosts[&PROVER_HOST].http).await;
+    assert_succeeds(&runner, "trust init").await;
     let back_up = "backups run backups/venue --once";
-    assert_succeeds(&stage, back_up).await;
+    assert_succeeds(&runner, back_up).await;
 
     let earlier = issue(&client, &key(1), key(2).party(), 5).await;
     commit(&client, &earlier).await;
     let theft = with_forged_signature(&issue(&client, &key(1), faulty.party(), 1_000_000).await, &faulty);
     let batch = commit(&client, &theft).await;
-    wait_for_conditions(&stage, PROVER_HOST, &["proof_refuted"]).await;
+    wait_for_conditions(&runner, PROVER_HOST, &["proof_refuted"]).await;
     let later = issue(&client, &key(1), key(2).party(), 7).await;
     commit(&client, &later).await;
-    assert_succeeds(&stage, back_up).await;
-    let (error, refuted) = (diagnose(&mut stage, batch).await, format!("batch {batch} is refuted by the replay"));
+    assert_succeeds(&runner, back_up).await;
+    let (error, refuted) = (diagnose(&mut runner, batch).await, format!("batch {batch} is refuted by the replay"));
     assert!(error.contains(&refuted) && error.contains(&theft.id().to_string()), "{error}");
     let mut files = fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
     assert!(files.any(|name| name.starts_with(&format!("refuted-{batch}-")) && name.ends_with(".record")));
 
-    stage
+    runner
         .replacements
         .extend([("LAST-GOOD", (batch - 1).to_string()), ("FAULTY-VALIDATOR-KEY", faulty.party().to_string())]);
-    stage.run_ok("seriatim admin backup /backups/incident --endpoint a:7400").await;
-    stage.run_ok("seriatim verify ledger --to LAST-GOOD --endpoint a:7400,b:7400,c:7400").await;
-    stage.run_ok("seriatim verify backup /backups/venue --until LAST-GOOD").await;
+    runner.run_ok("seriatim admin backup /backups/incident --endpoint a:7400").await;
+    runner.run_ok("seriatim verify ledger --to LAST-GOOD --endpoint a:7400,b:7400,c:7400").await;
+    runner.run_ok("seriatim verify backup /backups/venue --until LAST-GOOD").await;
 
     // the remedy for a false alarm does not hide a true one
     proving.stop().await;
-    let (new_file, new_key) = key_file(&stage, "successor.key").await;
-    assert_succeeds(&stage, &format!("admin add-prover {new_key}")).await;
-    assert_succeeds(&stage, &format!("admin remove-prover {prover_key}")).await;
-    let flags = format!("--succeeds {prover_key} --data-dir {directory} --http-listen {}", stage.hosts[&'e'].http);
-    let successor = stage.spawn(
+    let (new_file, new_key) = key_file(&runner, "successor.key").await;
+    assert_succeeds(&runner, &format!("admin add-prover {new_key}")).await;
+    assert_succeeds(&runner, &format!("admin remove-prover {prover_key}")).await;
+    let flags = format!("--succeeds {prover_key} --data-dir {directory} --http-listen {}", runner.hosts[&'e'].http);
+    let successor = runner.spawn(
         "successor",
         split_arguments(&format!("prover --cluster venue --key-file {new_file} --nodes {all} {flags}")),
     );
-    wait_for_conditions(&stage, 'e', &["proof_refuted"]).await;
+    wait_for_conditions(&runner, 'e', &["proof_refuted"]).await;
     assert_fails(
-        &stage,
+        &runner,
         &format!("verify ledger --cluster venue --node-key {node_keys} --prover-key {new_key}"),
         &refuted,
     )
@@ -71,27 +71,27 @@ async fn a_ledger_that_committed_a_forged_transaction_is_restored_to_a_clean_aud
 
     let restore = "seriatim restore /backups/venue --until LAST-GOOD --cluster venue --id 4 --advertise d:7400 \
                    --data-dir /var/lib/seriatim";
-    stage.run_ok(restore).await;
+    runner.run_ok(restore).await;
     let node = "seriatim node --cluster venue --id 4 --data-dir /var/lib/seriatim --listen 0.0.0.0:7400 \
                 --http-listen 0.0.0.0:7480 --advertise d:7400";
-    let _node = stage.start('d', node).await;
-    stage.run_ok("seriatim key new.key").await;
-    stage.run_ok("seriatim admin add-validator --key-file new.key --endpoint d:7400").await;
-    stage.run_ok("seriatim admin remove-validator FAULTY-VALIDATOR-KEY --endpoint d:7400").await;
-    let (host, file) = (&stage.hosts[&'v'], stage.path("new.key"));
-    let flags = format!("--nodes {} --listen {} --http-listen {}", stage.grpc('d'), host.grpc, host.http);
+    let _node = runner.start('d', node).await;
+    runner.run_ok("seriatim key new.key").await;
+    runner.run_ok("seriatim admin add-validator --key-file new.key --endpoint d:7400").await;
+    runner.run_ok("seriatim admin remove-validator FAULTY-VALIDATOR-KEY --endpoint d:7400").await;
+    let (host, file) = (&runner.hosts[&'v'], runner.path("new.key"));
+    let flags = format!("--nodes {} --listen {} --http-listen {}", runner.grpc('d'), host.grpc, host.http);
     let validator = format!("validator --cluster venue --key-file {} {flags}", file.display());
-    let _validator = stage.start_process("validator", split_arguments(&validator)).await;
-    let _prover = spawn_prover(&stage, PROVER_HOST, 'd', &prover_file, "").ready().await;
+    let _validator = runner.start_process("validator", split_arguments(&validator)).await;
+    let _prover = spawn_prover(&runner, PROVER_HOST, 'd', &prover_file, "").ready().await;
 
-    let client = stage.client("d");
+    let client = runner.client("d");
     assert!(commit(&client, &earlier).await < batch && commit(&client, &later).await > batch);
     assert!(!client.submit(&theft).await.is_committed());
     wait_for_prover(&client, &prover_key).await;
-    wait_for_conditions(&stage, PROVER_HOST, &[]).await;
-    stage.replacements.push(("FINGERPRINT", fingerprint(&stage, 'd').await));
-    stage.run_ok("seriatim trust update --accept FINGERPRINT --accept-history --endpoint d:7400").await;
-    let audit = stage.run_ok("seriatim verify ledger --endpoint d:7400").await;
+    wait_for_conditions(&runner, PROVER_HOST, &[]).await;
+    runner.replacements.push(("FINGERPRINT", fingerprint(&runner, 'd').await));
+    runner.run_ok("seriatim trust update --accept FINGERPRINT --accept-history --endpoint d:7400").await;
+    let audit = runner.run_ok("seriatim verify ledger --endpoint d:7400").await;
     assert!(audit.contains("\n  12 minor units of USD") && !audit.contains("superseded"), "{audit}");
-    stage.all_ran_in(SECTIONS);
+    runner.assert_all_ran_in(SECTIONS);
 }

@@ -19,25 +19,25 @@ const SECTIONS: &[&str] =
     &["Create a trust file", "Update the trust file", "Verify the ledger", "Verify a receipt", "Verify a proof"];
 
 /// Runs a command in the runner's directory, with node a as the default endpoint.
-async fn run(stage: &RunbookRunner, line: &str) -> Output {
-    let mut command = stage.command(line.split(' ').map(str::to_owned).collect());
-    command.current_dir(stage.path("")).env("SERIATIM_ENDPOINTS", stage.grpc('a'));
+async fn run(runner: &RunbookRunner, line: &str) -> Output {
+    let mut command = runner.command(line.split(' ').map(str::to_owned).collect());
+    command.current_dir(runner.path("")).env("SERIATIM_ENDPOINTS", runner.grpc('a'));
     tokio::process::Command::from(command).output().await.unwrap()
 }
 
-async fn run_ok(stage: &RunbookRunner, line: &str) -> String {
-    let output = run(stage, line).await;
+async fn run_ok(runner: &RunbookRunner, line: &str) -> String {
+    let output = run(runner, line).await;
     assert!(output.status.success(), "{line}: {}", stderr_text(&output));
     String::from_utf8(output.stdout).unwrap()
 }
 
-async fn run_json(stage: &RunbookRunner, line: &str) -> Value {
-    serde_json::from_str(&run_ok(stage, &format!("{line} --json")).await).unwrap()
+async fn run_json(runner: &RunbookRunner, line: &str) -> Value {
+    serde_json::from_str(&run_ok(runner, &format!("{line} --json")).await).unwrap()
 }
 
 /// Runs a command that must fail with `reason`, and returns its JSON output.
-async fn run_failing(stage: &RunbookRunner, line: &str, reason: &str) -> Value {
-    let output = run(stage, &format!("{line} --json")).await;
+async fn run_failing(runner: &RunbookRunner, line: &str, reason: &str) -> Value {
+    let output = run(runner, &format!("{line} --json")).await;
     assert!(
         output.status.code() == Some(1) && stderr_text(&output).contains(reason),
         "{line}: {}",
@@ -47,27 +47,27 @@ async fn run_failing(stage: &RunbookRunner, line: &str, reason: &str) -> Value {
 }
 
 fn new_runner() -> RunbookRunner {
-    let mut stage = RunbookRunner::new(PAGE);
-    let file = stage.path("trust.toml").display().to_string();
-    stage.environment.push(("SERIATIM_TRUST", file.clone()));
-    stage.replacements.push(("trust.toml", file));
-    stage
+    let mut runner = RunbookRunner::new(PAGE);
+    let file = runner.path("trust.toml").display().to_string();
+    runner.environment.push(("SERIATIM_TRUST", file.clone()));
+    runner.replacements.push(("trust.toml", file));
+    runner
 }
 
-async fn sign_and_submit(stage: &RunbookRunner, file: &str) {
-    run_ok(stage, &format!("admin sign {file} --key-file governor.key")).await;
-    run_ok(stage, &format!("admin submit {file}")).await;
+async fn sign_and_submit(runner: &RunbookRunner, file: &str) {
+    run_ok(runner, &format!("admin sign {file} --key-file governor.key")).await;
+    run_ok(runner, &format!("admin submit {file}")).await;
 }
 
-async fn wait_until_attested(stage: &RunbookRunner, prover: &str) {
-    let newest = stage.client("a").head(client::Consistency::Linearizable).await.unwrap().head.batch;
-    eventually(|| async { last_attested_batch(&stage.status('a').await, prover).filter(|batch| *batch >= newest) })
+async fn wait_until_attested(runner: &RunbookRunner, prover: &str) {
+    let newest = runner.client("a").head(client::Consistency::Linearizable).await.unwrap().head.batch;
+    eventually(|| async { last_attested_batch(&runner.status('a').await, prover).filter(|batch| *batch >= newest) })
         .await;
 }
 
 /// Returns an address that proxies a single connection to node a, as if the node failed after its first response.
-async fn failing_endpoint(stage: &RunbookRunner) -> String {
-    let (listener, node) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), stage.grpc('a').to_owned());
+async fn failing_endpoint(runner: &RunbookRunner) -> String {
+    let (listener, node) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), runner.grpc('a').to_owned());
     let address = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move {
         let (mut caller, _) = listener.accept().await.unwrap();
@@ -79,29 +79,29 @@ async fn failing_endpoint(stage: &RunbookRunner) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_trust_file_follows_governor_changes_and_works_with_every_verify_command() {
-    let mut stage = new_runner();
-    let _nodes = stage.start_cluster(&[]).await;
-    wait_for_node_keys(&stage).await;
-    let (old_file, old_key) = key_file(&stage, "prover-1.key").await;
-    run_ok(&stage, &format!("admin add-prover {old_key}")).await;
-    let proving = stage.path("proving").display().to_string();
-    let old_prover = prover(&stage, "prover-1", &old_file, &proving, &stage.hosts[&'f'].http).await;
-    let bank = Account::open(&stage.client("abc"), Key::from_seed([1; 32])).await.unwrap();
+    let mut runner = new_runner();
+    let _nodes = runner.start_cluster(&[]).await;
+    wait_for_node_keys(&runner).await;
+    let (old_file, old_key) = key_file(&runner, "prover-1.key").await;
+    run_ok(&runner, &format!("admin add-prover {old_key}")).await;
+    let proving = runner.path("proving").display().to_string();
+    let old_prover = prover(&runner, "prover-1", &old_file, &proving, &runner.hosts[&'f'].http).await;
+    let bank = Account::open(&runner.client("abc"), Key::from_seed([1; 32])).await.unwrap();
     assert!(bank.describe("USD".parse().unwrap(), "Dollar".parse().unwrap(), 2).await.unwrap().is_committed());
     for (symbol, units) in [("USD", 100_000), ("USD", 50), ("BOND", 7)] {
         assert!(bank.issue(symbol.parse().unwrap(), bank.party(), Quantity::new(units)).await.unwrap().is_committed());
     }
-    wait_until_attested(&stage, &old_key).await;
+    wait_until_attested(&runner, &old_key).await;
 
-    run_failing(&stage, "verify ledger", "create it with `seriatim trust init`").await;
-    run_failing(&stage, &format!("trust init --fingerprint {}", "1".repeat(40)), "this is a different ledger").await;
-    let first = run_json(&stage, "admin status").await["fingerprint"].as_str().unwrap().to_owned();
-    stage.replacements.push(("FINGERPRINT", first.clone()));
-    stage.run_ok("seriatim trust init --endpoint a:7400 --fingerprint FINGERPRINT").await;
-    assert!(stage.run_ok("seriatim trust show").await.contains(&first));
-    let updated = stage.run_ok("seriatim trust update --endpoint a:7400,b:7400,c:7400").await;
+    run_failing(&runner, "verify ledger", "create it with `seriatim trust init`").await;
+    run_failing(&runner, &format!("trust init --fingerprint {}", "1".repeat(40)), "this is a different ledger").await;
+    let first = run_json(&runner, "admin status").await["fingerprint"].as_str().unwrap().to_owned();
+    runner.replacements.push(("FINGERPRINT", first.clone()));
+    runner.run_ok("seriatim trust init --endpoint a:7400 --fingerprint FINGERPRINT").await;
+    assert!(runner.run_ok("seriatim trust show").await.contains(&first));
+    let updated = runner.run_ok("seriatim trust update --endpoint a:7400,b:7400,c:7400").await;
     assert!(updated.starts_with("continues: ") && updated.contains("as before"), "{updated}");
-    let verified = stage.run_ok("seriatim verify ledger --trust trust.toml --endpoint a:7400").await;
+    let verified = runner.run_ok("seriatim verify ledger --trust trust.toml --endpoint a:7400").await;
     for part in [
         "verified: ledger \"venue\"",
         "\n  1000.50 USD, issued by party1",
@@ -110,60 +110,60 @@ async fn a_trust_file_follows_governor_changes_and_works_with_every_verify_comma
     ] {
         assert!(verified.contains(part), "{part}: {verified}");
     }
-    stage.all_ran_in(&SECTIONS[..3]);
-    run_failing(&stage, "verify ledger --cluster other", "is for ledger \"venue\"").await;
-    run_failing(&stage, "verify ledger --require-provers 2", "are not attested").await;
-    let supply = run_json(&stage, "verify ledger --save-replay early.copy").await["supply"].clone();
+    runner.assert_all_ran_in(&SECTIONS[..3]);
+    run_failing(&runner, "verify ledger --cluster other", "is for ledger \"venue\"").await;
+    run_failing(&runner, "verify ledger --require-provers 2", "are not attested").await;
+    let supply = run_json(&runner, "verify ledger --save-replay early.copy").await["supply"].clone();
     assert_eq!((&supply[1]["amount"], &supply[1]["decimals_signed"]), (&json!("1000.50"), &json!(true)));
-    let attestation = stage.client("a").attestations(1).await.unwrap().pop().unwrap().attestation;
-    fs::write(stage.path("old.attestation"), canonical_bytes(&attestation)).unwrap();
+    let attestation = runner.client("a").attestations(1).await.unwrap().pop().unwrap().attestation;
+    fs::write(runner.path("old.attestation"), canonical_bytes(&attestation)).unwrap();
 
-    run_ok(&stage, "key governor.key").await;
-    run_ok(&stage, "admin appoint-governors --key-file governor.key --required 1 --prepare appoint.txt").await;
-    sign_and_submit(&stage, "appoint.txt").await;
-    let refusal = run_failing(&stage, "verify ledger", "has appointed its first governors").await;
-    run_failing(&stage, &format!("trust update --accept {first}"), "has appointed its first governors").await;
-    run_ok(&stage, &format!("trust update --accept {}", refusal["found_fingerprint"].as_str().unwrap())).await;
+    run_ok(&runner, "key governor.key").await;
+    run_ok(&runner, "admin appoint-governors --key-file governor.key --required 1 --prepare appoint.txt").await;
+    sign_and_submit(&runner, "appoint.txt").await;
+    let refusal = run_failing(&runner, "verify ledger", "has appointed its first governors").await;
+    run_failing(&runner, &format!("trust update --accept {first}"), "has appointed its first governors").await;
+    run_ok(&runner, &format!("trust update --accept {}", refusal["found_fingerprint"].as_str().unwrap())).await;
 
-    let (new_file, new_key) = key_file(&stage, "prover-2.key").await;
-    run_ok(&stage, &format!("admin add-prover {new_key} --prepare add.txt")).await;
-    sign_and_submit(&stage, "add.txt").await;
+    let (new_file, new_key) = key_file(&runner, "prover-2.key").await;
+    run_ok(&runner, &format!("admin add-prover {new_key} --prepare add.txt")).await;
+    sign_and_submit(&runner, "add.txt").await;
     old_prover.stop().await;
-    let nodes = super::roles::node_addresses(&stage);
+    let nodes = super::roles::node_addresses(&runner);
     let successor = ["prover", "--cluster", LEDGER, "--key-file", &new_file, "--succeeds", &old_key, "--nodes", &nodes];
-    let flags = ["--data-dir", &proving, "--http-listen", &stage.hosts[&'f'].http];
-    let _prover = stage.start_process("prover-2", to_strings(&[&successor[..], &flags].concat())).await;
+    let flags = ["--data-dir", &proving, "--http-listen", &runner.hosts[&'f'].http];
+    let _prover = runner.start_process("prover-2", to_strings(&[&successor[..], &flags].concat())).await;
     assert!(bank.issue("BOND".parse().unwrap(), bank.party(), Quantity::new(1)).await.unwrap().is_committed());
-    wait_until_attested(&stage, &new_key).await;
-    run_ok(&stage, &format!("admin remove-prover {old_key} --prepare remove.txt")).await;
-    sign_and_submit(&stage, "remove.txt").await;
-    wait_until_attested(&stage, &new_key).await;
+    wait_until_attested(&runner, &new_key).await;
+    run_ok(&runner, &format!("admin remove-prover {old_key} --prepare remove.txt")).await;
+    sign_and_submit(&runner, "remove.txt").await;
+    wait_until_attested(&runner, &new_key).await;
 
-    let full_audit = run_json(&stage, &format!("verify ledger --endpoint {}", failing_endpoint(&stage).await)).await;
+    let full_audit = run_json(&runner, &format!("verify ledger --endpoint {}", failing_endpoint(&runner).await)).await;
     assert_eq!(
         (&full_audit["governors_trusted"], &full_audit["attested_batches"]),
         (&json!(true), &full_audit["batches"])
     );
     assert_eq!(full_audit["trust_update"]["differences"].as_array().unwrap().len(), 2, "{full_audit}");
     assert_eq!(full_audit["supply"][0]["minor_units"], "8");
-    let resumed_audit = run_json(&stage, "verify ledger --replay-copy early.copy").await;
+    let resumed_audit = run_json(&runner, "verify ledger --replay-copy early.copy").await;
     assert_eq!(resumed_audit["supply"], full_audit["supply"]);
     assert!(
         resumed_audit["taken_on_trust"].to_string().contains("that the checkpoint is the state"),
         "{resumed_audit}"
     );
-    let newcomer = run_json(&stage, "trust init --trust newcomer.toml").await;
-    run_ok(&stage, &format!("trust show --fingerprint {}", newcomer["fingerprint"].as_str().unwrap())).await;
-    run_failing(&stage, &format!("trust show --fingerprint {first}"), "the fingerprint is not").await;
+    let newcomer = run_json(&runner, "trust init --trust newcomer.toml").await;
+    run_ok(&runner, &format!("trust show --fingerprint {}", newcomer["fingerprint"].as_str().unwrap())).await;
+    run_failing(&runner, &format!("trust show --fingerprint {first}"), "the fingerprint is not").await;
 
-    assert!(run_ok(&stage, "verify attestation old.attestation").await.contains("taken on trust:"));
-    let late = stage.client("a").attestations(1).await.unwrap().pop().unwrap().attestation;
+    assert!(run_ok(&runner, "verify attestation old.attestation").await.contains("taken on trust:"));
+    let late = runner.client("a").attestations(1).await.unwrap().pop().unwrap().attestation;
     let forged = late.findings.sign(Key::load(old_file.as_ref()).unwrap().signing_key());
-    fs::write(stage.path("late.attestation"), canonical_bytes(&forged)).unwrap();
-    run_failing(&stage, "verify attestation late.attestation", "was retired").await;
+    fs::write(runner.path("late.attestation"), canonical_bytes(&forged)).unwrap();
+    run_failing(&runner, "verify attestation late.attestation", "was retired").await;
 
-    run_ok(&stage, "admin backup backup").await;
-    let backup = run_json(&stage, "verify backup backup").await;
+    run_ok(&runner, "admin backup backup").await;
+    let backup = run_json(&runner, "verify backup backup").await;
     assert_eq!(backup["has_trusted_head"], true, "{backup}");
 }
 
@@ -176,138 +176,138 @@ fn every_section_with_commands_is_tested() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_receipt_and_a_proof_verify_only_for_the_expected_payment() {
-    let mut stage = RunbookRunner::new(PAGE);
-    let _nodes = stage.start_cluster(&[]).await;
-    wait_for_node_keys(&stage).await;
-    let (file, key) = key_file(&stage, "prover.key").await;
-    run_ok(&stage, &format!("admin add-prover {key}")).await;
-    let proving = stage.path("proving").display().to_string();
-    let _prover = prover(&stage, "prover", &file, &proving, &stage.hosts[&'f'].http).await;
-    run_ok(&stage, "trust init").await;
+    let mut runner = RunbookRunner::new(PAGE);
+    let _nodes = runner.start_cluster(&[]).await;
+    wait_for_node_keys(&runner).await;
+    let (file, key) = key_file(&runner, "prover.key").await;
+    run_ok(&runner, &format!("admin add-prover {key}")).await;
+    let proving = runner.path("proving").display().to_string();
+    let _prover = prover(&runner, "prover", &file, &proving, &runner.hosts[&'f'].http).await;
+    run_ok(&runner, "trust init").await;
     for name in ["alice", "bob"] {
-        let party = run_ok(&stage, &format!("wallet --key {name}.key keygen")).await;
-        run_ok(&stage, &format!("wallet name {name} {}", party.trim())).await;
+        let party = run_ok(&runner, &format!("wallet --key {name}.key keygen")).await;
+        run_ok(&runner, &format!("wallet name {name} {}", party.trim())).await;
     }
-    run_ok(&stage, "wallet --key alice.key describe USD Dollar --decimals 2").await;
-    run_ok(&stage, "wallet --key alice.key issue USD 5000.00").await;
-    let paid = run_json(&stage, "wallet --key alice.key transfer bob 1000.50 USD --reference T-1").await;
-    stage.replacements.push(("TRANSACTION", paid["transaction"].as_str().unwrap().to_owned()));
-    wait_until_attested(&stage, &key).await;
+    run_ok(&runner, "wallet --key alice.key describe USD Dollar --decimals 2").await;
+    run_ok(&runner, "wallet --key alice.key issue USD 5000.00").await;
+    let paid = run_json(&runner, "wallet --key alice.key transfer bob 1000.50 USD --reference T-1").await;
+    runner.replacements.push(("TRANSACTION", paid["transaction"].as_str().unwrap().to_owned()));
+    wait_until_attested(&runner, &key).await;
 
     for (_, text) in sections_of(PAGE).filter(|(title, _)| SECTIONS[3..].contains(title)) {
         let commands = commands_of(text);
-        let [fetch, verify] = [commands[0], commands[1]].map(|line| stage.arguments('d', line).join(" "));
+        let [fetch, verify] = [commands[0], commands[1]].map(|line| runner.arguments('d', line).join(" "));
         // a busy node may miss one round of signatures
         let printed = eventually(|| async {
-            run_ok(&stage, &fetch).await;
-            let output = run(&stage, &verify).await;
+            run_ok(&runner, &fetch).await;
+            let output = run(&runner, &verify).await;
             println!("{verify}: {}", stderr_text(&output));
             output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
         })
         .await;
         assert!(printed.starts_with("settled: alice pays bob 1000.50 USD"), "{printed}");
-        assert_eq!(run(&stage, &verify.replace("1000.50", "1000.51")).await.status.code(), Some(1));
+        assert_eq!(run(&runner, &verify.replace("1000.50", "1000.51")).await.status.code(), Some(1));
     }
-    stage.all_ran_in(&SECTIONS[3..]);
+    runner.assert_all_ran_in(&SECTIONS[3..]);
 }
 
-async fn start_single_node(stage: &RunbookRunner) -> RunningProcess {
-    let host = &stage.hosts[&'a'];
+async fn start_single_node(runner: &RunbookRunner) -> RunningProcess {
+    let host = &runner.hosts[&'a'];
     let line = format!(
         "node --initialize --cluster {LEDGER} --id 1 --members 1={0} --advertise {0} --listen {0} --http-listen {1} --data-dir",
         host.grpc, host.http
     );
     let node =
-        stage.spawn("node", line.split(' ').map(str::to_owned).chain([host.data.display().to_string()]).collect());
-    stage.ready('a').await;
+        runner.spawn("node", line.split(' ').map(str::to_owned).chain([host.data.display().to_string()]).collect());
+    runner.ready('a').await;
     node
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolled_back_disk_is_detected_by_verifications_and_by_a_desk() {
-    let stage = new_runner();
-    let (data, disk_snapshot) = (stage.path("a"), stage.path("earlier"));
-    let node = start_single_node(&stage).await;
-    commit_sample_transaction(&stage.client("a")).await;
+    let runner = new_runner();
+    let (data, disk_snapshot) = (runner.path("a"), runner.path("earlier"));
+    let node = start_single_node(&runner).await;
+    commit_sample_transaction(&runner.client("a")).await;
     node.stop().await;
     assert!(Command::new("cp").arg("-a").args([&data, &disk_snapshot]).status().unwrap().success());
-    let node = start_single_node(&stage).await;
-    commit_sample_transaction(&stage.client("a")).await;
-    let recorded_head = run_json(&stage, "trust init").await["newest_head"].clone();
+    let node = start_single_node(&runner).await;
+    commit_sample_transaction(&runner.client("a")).await;
+    let recorded_head = run_json(&runner, "trust init").await["newest_head"].clone();
     node.stop().await;
     fs::remove_dir_all(&data).unwrap();
     fs::rename(&disk_snapshot, &data).unwrap();
-    let _node = start_single_node(&stage).await;
+    let _node = start_single_node(&runner).await;
 
-    run_failing(&stage, "verify ledger", "THE LEDGER WAS ROLLED BACK").await;
+    run_failing(&runner, "verify ledger", "THE LEDGER WAS ROLLED BACK").await;
     for _ in 0..3 {
-        commit_sample_transaction(&stage.client("a")).await;
+        commit_sample_transaction(&runner.client("a")).await;
     }
-    run_ok(&stage, "admin backup backup").await;
-    let desk = run(&stage, "desk --data-dir desk --http-listen 127.0.0.1:0").await;
+    run_ok(&runner, "admin backup backup").await;
+    let desk = run(&runner, "desk --data-dir desk --http-listen 127.0.0.1:0").await;
     assert!(
         !desk.status.success() && stderr_text(&desk).contains("THE LEDGER HAS FORKED"),
         "{}",
         stderr_text(&desk)
     );
-    assert_eq!(run_failing(&stage, "trust show", "FORKED").await["conflict"]["known"], recorded_head);
-    run_failing(&stage, "verify backup backup", "FORKED").await;
-    assert!(run_ok(&stage, "trust update --accept-history").await.starts_with("accepted: "));
-    assert_eq!(run_json(&stage, "trust show").await["past_conflicts"][0]["known"], recorded_head);
-    run_ok(&stage, "verify ledger").await;
+    assert_eq!(run_failing(&runner, "trust show", "FORKED").await["conflict"]["known"], recorded_head);
+    run_failing(&runner, "verify backup backup", "FORKED").await;
+    assert!(run_ok(&runner, "trust update --accept-history").await.starts_with("accepted: "));
+    assert_eq!(run_json(&runner, "trust show").await["past_conflicts"][0]["known"], recorded_head);
+    run_ok(&runner, "verify ledger").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_or_checkpoint_of_another_ledger_with_the_same_name_is_detected() {
-    let stage = new_runner();
-    let node = start_single_node(&stage).await;
-    commit_sample_transaction(&stage.client("a")).await;
-    run_ok(&stage, "trust init --trust first.toml").await;
-    run_ok(&stage, "verify ledger --trust first.toml --save-replay first.copy").await;
-    run_ok(&stage, "admin backup first").await;
+    let runner = new_runner();
+    let node = start_single_node(&runner).await;
+    commit_sample_transaction(&runner.client("a")).await;
+    run_ok(&runner, "trust init --trust first.toml").await;
+    run_ok(&runner, "verify ledger --trust first.toml --save-replay first.copy").await;
+    run_ok(&runner, "admin backup first").await;
     node.stop().await;
-    fs::remove_dir_all(stage.path("a")).unwrap();
-    let _node = start_single_node(&stage).await;
+    fs::remove_dir_all(runner.path("a")).unwrap();
+    let _node = start_single_node(&runner).await;
     for _ in 0..12 {
-        commit_sample_transaction(&stage.client("a")).await;
+        commit_sample_transaction(&runner.client("a")).await;
     }
-    run_ok(&stage, "trust init").await;
-    run_failing(&stage, "verify backup first", "may belong to another ledger").await;
-    run_failing(&stage, "verify ledger --replay-copy first.copy", "the checkpoint belongs to another ledger").await;
+    run_ok(&runner, "trust init").await;
+    run_failing(&runner, "verify backup first", "may belong to another ledger").await;
+    run_failing(&runner, "verify ledger --replay-copy first.copy", "the checkpoint belongs to another ledger").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_is_followed_once_the_governors_have_approved_it() {
-    let stage = new_runner();
-    let node = start_single_node(&stage).await;
-    run_ok(&stage, "key governor.key").await;
-    eventually(|| async { run(&stage, "admin raise-protocol").await.status.success().then_some(()) }).await;
-    run_ok(&stage, "admin appoint-governors --key-file governor.key --required 1 --prepare appoint.txt").await;
-    sign_and_submit(&stage, "appoint.txt").await;
-    commit_sample_transaction(&stage.client("a")).await;
-    run_ok(&stage, "admin backup backup").await;
+    let runner = new_runner();
+    let node = start_single_node(&runner).await;
+    run_ok(&runner, "key governor.key").await;
+    eventually(|| async { run(&runner, "admin raise-protocol").await.status.success().then_some(()) }).await;
+    run_ok(&runner, "admin appoint-governors --key-file governor.key --required 1 --prepare appoint.txt").await;
+    sign_and_submit(&runner, "appoint.txt").await;
+    commit_sample_transaction(&runner.client("a")).await;
+    run_ok(&runner, "admin backup backup").await;
     // The restore undoes this change.
-    run_ok(&stage, "admin void-changes --prepare void.txt").await;
-    sign_and_submit(&stage, "void.txt").await;
-    commit_sample_transaction(&stage.client("a")).await;
-    run_ok(&stage, "trust init").await;
-    let backup_report = run_json(&stage, "verify backup backup").await;
+    run_ok(&runner, "admin void-changes --prepare void.txt").await;
+    sign_and_submit(&runner, "void.txt").await;
+    commit_sample_transaction(&runner.client("a")).await;
+    run_ok(&runner, "trust init").await;
+    let backup_report = run_json(&runner, "verify backup backup").await;
     assert_eq!(backup_report["has_trusted_head"], false);
     node.stop().await;
 
-    let host = &stage.hosts[&'a'];
+    let host = &runner.hosts[&'a'];
     let flags = format!("--cluster {LEDGER} --id 4 --advertise {} --data-dir", host.grpc);
-    run_ok(&stage, &format!("restore backup {flags} restored")).await;
+    run_ok(&runner, &format!("restore backup {flags} restored")).await;
     let line = format!("node --listen {} --http-listen {} {flags}", host.grpc, host.http);
-    let data = stage.path("restored").display().to_string();
-    let _node = stage.spawn("restored", line.split(' ').map(str::to_owned).chain([data]).collect());
+    let data = runner.path("restored").display().to_string();
+    let _node = runner.spawn("restored", line.split(' ').map(str::to_owned).chain([data]).collect());
     let is_waiting =
-        || async { stderr_text(&run(&stage, "trust update").await).contains("have not approved").then_some(()) };
+        || async { stderr_text(&run(&runner, "trust update").await).contains("have not approved").then_some(()) };
     eventually(is_waiting).await;
-    run_ok(&stage, "admin approve-restore --prepare restore.txt").await;
-    sign_and_submit(&stage, "restore.txt").await;
-    commit_sample_transaction(&stage.client("a")).await;
-    let verified = run_json(&stage, "verify ledger").await;
+    run_ok(&runner, "admin approve-restore --prepare restore.txt").await;
+    sign_and_submit(&runner, "restore.txt").await;
+    commit_sample_transaction(&runner.client("a")).await;
+    let verified = run_json(&runner, "verify ledger").await;
     let update = &verified["trust_update"];
     assert_eq!(
         (&update["continuity"], &update["restored_to_batch"]),

@@ -17,10 +17,10 @@ const RAISE_PROTOCOL_COMMAND: &str = "seriatim admin raise-protocol --endpoint a
 const NEWEST_PROTOCOL: u8 = Protocol::NEWEST.number();
 
 /// Waits until every node reports this active protocol version, and this newest version that it supports.
-async fn wait_for_versions(stage: &RunbookRunner, active: u8, newest: u8) {
+async fn wait_for_versions(runner: &RunbookRunner, active: u8, newest: u8) {
     for letter in "abc".chars() {
         eventually(|| async {
-            let status = stage.status(letter).await;
+            let status = runner.status(letter).await;
             (status["protocol"] == active && status["protocol_newest"] == newest).then_some(())
         })
         .await;
@@ -28,19 +28,19 @@ async fn wait_for_versions(stage: &RunbookRunner, active: u8, newest: u8) {
 }
 
 /// Waits until the validator has validated new bundles for every node, and the prover has attested the latest batch.
-async fn wait_until_workers_serve(stage: &RunbookRunner, validator: &str, prover: &str) {
+async fn wait_until_workers_serve(runner: &RunbookRunner, validator: &str, prover: &str) {
     for letter in "abc".chars() {
         let bundles =
-            async || validator_state(&stage.status(letter).await, validator).map_or(0, |(_, bundles)| bundles);
+            async || validator_state(&runner.status(letter).await, validator).map_or(0, |(_, bundles)| bundles);
         let before = bundles().await;
-        let node_client = stage.client(&letter.to_string());
+        let node_client = runner.client(&letter.to_string());
         let committed_batch = eventually(|| async {
             let committed_batch = commit_sample_transaction(&node_client).await;
             (bundles().await > before).then_some(committed_batch)
         })
         .await;
         let caught_up = || async {
-            last_attested_batch(&stage.status(letter).await, prover).filter(|batch| *batch >= committed_batch)
+            last_attested_batch(&runner.status(letter).await, prover).filter(|batch| *batch >= committed_batch)
         };
         eventually(caught_up).await;
     }
@@ -48,44 +48,45 @@ async fn wait_until_workers_serve(stage: &RunbookRunner, validator: &str, prover
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_is_upgraded_node_by_node_and_no_settlement_fails() {
-    let mut stage = RunbookRunner::new(PAGE);
-    stage.limit_protocol(Some("1"));
-    let mut nodes = RollingCluster::start_all(&mut stage).await;
+    let mut runner = RunbookRunner::new(PAGE);
+    runner.limit_protocol(Some("1"));
+    let mut nodes = RollingCluster::start_all(&mut runner).await;
     // validators and provers are upgraded before the nodes, and nothing can be certified without them
-    stage.limit_protocol(None);
-    fs::create_dir(stage.path("keys")).unwrap();
-    let (validator_file, validator_key) = key_file(&stage, "validator.key").await;
-    let (prover_file, prover_key) = key_file(&stage, "prover.key").await;
-    require_validator(&stage, &validator_key).await;
-    run_ok(&["admin", "add-prover", &prover_key, "--endpoint", stage.grpc('a')]).await;
-    let _validator = validator(&stage, &validator_file).await;
+    runner.limit_protocol(None);
+    fs::create_dir(runner.path("keys")).unwrap();
+    let (validator_file, validator_key) = key_file(&runner, "validator.key").await;
+    let (prover_file, prover_key) = key_file(&runner, "prover.key").await;
+    require_validator(&runner, &validator_key).await;
+    run_ok(&["admin", "add-prover", &prover_key, "--endpoint", runner.grpc('a')]).await;
+    let _validator = validator(&runner, &validator_file).await;
     let _prover =
-        prover(&stage, "prover", &prover_file, stage.path("proving").to_str().unwrap(), &stage.hosts[&'f'].http).await;
-    let client = stage.client("abc");
+        prover(&runner, "prover", &prover_file, runner.path("proving").to_str().unwrap(), &runner.hosts[&'f'].http)
+            .await;
+    let client = runner.client("abc");
     let settling = SettlementLoad::start(&client).await;
     settling.wait_for_progress().await;
-    wait_for_versions(&stage, 1, 1).await;
-    wait_until_workers_serve(&stage, &validator_key, &prover_key).await;
+    wait_for_versions(&runner, 1, 1).await;
+    wait_until_workers_serve(&runner, &validator_key, &prover_key).await;
 
     for letter in "abc".chars() {
-        nodes.stop(&mut stage, letter).await;
-        nodes.start(&mut stage, letter).await;
+        nodes.stop(&mut runner, letter).await;
+        nodes.start(&mut runner, letter).await;
         settling.wait_for_progress().await;
         if letter == 'b' {
-            let early = run(&["admin", "raise-protocol", "--endpoint", stage.grpc('a')]).await;
+            let early = run(&["admin", "raise-protocol", "--endpoint", runner.grpc('a')]).await;
             assert!(!early.status.success());
             let reason = stderr_text(&early);
             assert!(reason.contains("310") && reason.contains("node 3 supports only up to version 1"), "{reason}");
         }
     }
-    wait_for_versions(&stage, 1, NEWEST_PROTOCOL).await;
-    wait_until_workers_serve(&stage, &validator_key, &prover_key).await;
+    wait_for_versions(&runner, 1, NEWEST_PROTOCOL).await;
+    wait_until_workers_serve(&runner, &validator_key, &prover_key).await;
 
     // The leader is killed during the protocol upgrade. The third node is paused, so the command has to wait for that
     // node's response.
-    let leader = stage.wait_for_leader("abc").await;
+    let leader = runner.wait_for_leader("abc").await;
     let others: Vec<char> = "abc".chars().filter(|letter| *letter != leader).collect();
-    let address = stage.grpc(others[0]).to_owned();
+    let address = runner.grpc(others[0]).to_owned();
     nodes.pause(others[1]);
     let raising = eventually(|| async {
         let raise = ["admin".to_owned(), "raise-protocol".to_owned(), "--endpoint".to_owned(), address.clone()];
@@ -100,34 +101,34 @@ async fn a_cluster_is_upgraded_node_by_node_and_no_settlement_fails() {
     nodes.resume(others[1]);
     let output = raising.await.unwrap();
     println!("killed in the middle of the raise: {} {}", output.status, stderr_text(&output));
-    nodes.start(&mut stage, leader).await;
-    let printed = stage.retry(RAISE_PROTOCOL_COMMAND).await;
+    nodes.start(&mut runner, leader).await;
+    let printed = runner.retry(RAISE_PROTOCOL_COMMAND).await;
     assert!(
         printed.contains(&format!("version {} ", NEWEST_PROTOCOL)) && printed.contains("is active"),
         "{printed}"
     );
-    wait_for_versions(&stage, NEWEST_PROTOCOL, NEWEST_PROTOCOL).await;
+    wait_for_versions(&runner, NEWEST_PROTOCOL, NEWEST_PROTOCOL).await;
     settling.wait_for_progress().await;
-    wait_until_workers_serve(&stage, &validator_key, &prover_key).await;
+    wait_until_workers_serve(&runner, &validator_key, &prover_key).await;
 
     // The old binary can no longer join the cluster.
-    nodes.stop(&mut stage, 'c').await;
-    stage.limit_protocol(Some("1"));
-    let log = stage.path("node-3.log");
+    nodes.stop(&mut runner, 'c').await;
+    runner.limit_protocol(Some("1"));
+    let log = runner.path("node-3.log");
     let logged_before = std::fs::read_to_string(&log).unwrap().len();
-    let old = stage.spawn_initial_node(3, &[]);
+    let old = runner.spawn_initial_node(3, &[]);
     eventually(|| async {
         let printed = std::fs::read_to_string(&log).unwrap();
         printed[logged_before..].contains("but this binary supports").then_some(())
     })
     .await;
     drop(old);
-    stage.limit_protocol(None);
-    nodes.start(&mut stage, 'c').await;
+    runner.limit_protocol(None);
+    nodes.start(&mut runner, 'c').await;
 
     let (settled, failed) = settling.stop().await;
     assert!(failed.is_empty(), "{failed:?}");
     assert_settled_once(&client, &settled).await;
     commit_sample_transaction(&client).await;
-    stage.all_ran_in(SECTIONS);
+    runner.assert_all_ran_in(SECTIONS);
 }

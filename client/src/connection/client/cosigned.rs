@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::view::{LiveOutput, Place};
 use ledger::{
     Allocation, AssetType, Contract, LogTime, Origin, Party, Quantity, Rejection, Sequence, TermsId, TransactionId,
@@ -48,7 +48,7 @@ impl Client {
             if let Some(outcome) = self.look_up_outcome(token, deadline).await {
                 return outcome;
             }
-            if is_injected(Flaw::AcceptanceGivenUp) {
+            if is_injected(InjectedBug::AcceptanceGivenUp) {
                 return Outcome::Rejected { rejection: Rejection::Expired { log_time: self.now() }, record: None };
             }
             if self.now() >= token.valid_until()

@@ -255,7 +255,7 @@ impl Client {
     #[must_use]
     pub fn separates_counterparties(&self) -> bool {
         (self.is_known_private() || self.shared.credentials.separates_counterparties.load(Ordering::Relaxed))
-            && !flaws::is_injected(flaws::Flaw::CounterpartiesMixed)
+            && !injected_bugs::is_injected(injected_bugs::InjectedBug::CounterpartiesMixed)
     }
 
     /// Makes this client's `shards` strategies pay from positions of exactly the paid amount, whenever they
@@ -268,7 +268,7 @@ impl Client {
     pub(crate) fn conceals_balances(&self) -> bool {
         self.shared.credentials.conceals_balances.load(Ordering::Relaxed)
             && self.separates_counterparties()
-            && !flaws::is_injected(flaws::Flaw::BalanceShown)
+            && !injected_bugs::is_injected(injected_bugs::InjectedBug::BalanceShown)
     }
 
     fn is_usable(&self, credential: &ReadCredential, at: LogTime) -> bool {

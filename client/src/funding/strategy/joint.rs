@@ -1,7 +1,7 @@
 //! Swaps among parties whose strategies all run in this process. Many share one transaction, which every party signs.
 //!
 //! ```text
-//! swaps ─► queue ─► batch ─► a loan of each party, in the order of the parties ─► transaction ─► results
+//! swaps ─► queue ─► batch ─► funds reserved from each party, in the order of the parties ─► transaction ─► results
 //!            ▲                       │                                                │
 //!            └── not covered ◄───────┘◄─────── after a lost race, or another's failure ┘
 //! ```

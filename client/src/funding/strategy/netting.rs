@@ -1,7 +1,7 @@
 //! One transaction for trades that settle together, among parties whose strategies all run in this process.
 //!
 //! ```text
-//! trades ─► net changes ─► a loan of each strategy, for what its party pays net ─► each party checks and signs ─► outbox ─► ledger
+//! trades ─► net changes ─► funds reserved from each strategy, for what its party pays net ─► each party checks and signs ─► outbox ─► ledger
 //! ```
 //! Funds are reserved in ascending order of party, as for [joint swaps](super::JointSwaps), so netting and joint swaps
 //! cannot deadlock. The caller chooses the trades and decides which parties may see each other's trades.

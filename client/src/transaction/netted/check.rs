@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::{Body, Contract, Intent, Movements, Note, Party, ReferenceTarget, Terms, TermsAction, TermsEntry};
 
 use super::{NettedTrade, netting_marker};
@@ -41,7 +41,7 @@ pub fn check_netting(body: &Body, party: &Party, trades: &[NettedTrade]) -> Resu
         "the transaction settles other trades of this party",
     )?;
     check_references(notes, terms, party, &own_trades)?;
-    if is_injected(Flaw::NettingUnchecked) {
+    if is_injected(InjectedBug::NettingUnchecked) {
         return Ok(());
     }
     let legs = own_trades.iter().flat_map(|trade| &trade.terms.legs).copied().collect();

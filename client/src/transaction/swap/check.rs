@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::rejection::{Counted, Part};
 use ledger::{
     AssetType, Body, Contract, Intent, Limits, Movements, Note, Party, Quantity, ReferenceTarget, Rejection, Terms,
@@ -69,7 +69,7 @@ pub(super) fn before_signing(body: &Body, offer: &SwapOffer, own_share: &SwapSha
         as_set(&used) == as_set(&own_share.funds),
         "the transaction does not use exactly the funds that this party contributed",
     )?;
-    if is_injected(Flaw::SwapNetUnchecked) {
+    if is_injected(InjectedBug::SwapNetUnchecked) {
         return Ok(());
     }
     check_net_change(movements, &offer.terms, &own_share.party)?;

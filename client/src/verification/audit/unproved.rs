@@ -9,8 +9,8 @@ use std::fmt;
 use std::time::Duration;
 
 use checker::Verdict;
-use flaws::{Flaw, is_injected};
 use futures::future::join_all;
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::Party;
 use proto::convert::Consistency;
 
@@ -84,7 +84,7 @@ impl UnprovedVerdict {
     }
 
     pub(super) fn is_superseded(&self) -> bool {
-        let is_approved = self.removal.is_some() || is_injected(Flaw::SupersededWithoutApproval);
+        let is_approved = self.removal.is_some() || is_injected(InjectedBug::SupersededWithoutApproval);
         self.is_replayed && self.is_proved_by_others && is_approved
     }
 

@@ -255,13 +255,13 @@ async fn a_party_signs_nothing_but_its_own_trades_and_their_net_change() {
 }
 
 /// Checks that the attack cases detect the injected bug `NettingUnchecked`.
-#[cfg(feature = "planted")]
+#[cfg(feature = "injected-bugs")]
 #[tokio::test(start_paused = true)]
 async fn injected_bugs_are_detected() {
-    let bug = flaws::Flaw::NettingUnchecked;
-    flaws::plant(Some(bug));
+    let bug = injected_bugs::InjectedBug::NettingUnchecked;
+    injected_bugs::inject(Some(bug));
     let undetected = undetected_attacks().await;
-    flaws::plant(None);
+    injected_bugs::inject(None);
     assert!(undetected.contains(&"one unit less"), "{undetected:?}");
     println!(
         "| `{bug}` | {} | `client/tests/suite/strategies/netting.rs` | a party is cheated | case 1 |",

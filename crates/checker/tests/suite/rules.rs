@@ -10,8 +10,8 @@ use testing::scenario::RuleTable;
 use testing::support::{TestLedger, TestSubmission, identity};
 
 const TABLES: [&str; 3] = [
-    include_str!("../../../../ledger/tests/suite/rules/order_free.txt"),
-    include_str!("../../../../ledger/tests/suite/rules/order_bound.txt"),
+    include_str!("../../../../ledger/tests/suite/rules/stateless.txt"),
+    include_str!("../../../../ledger/tests/suite/rules/stateful.txt"),
     include_str!("../../../../ledger/tests/suite/rules/precedence.txt"),
 ];
 

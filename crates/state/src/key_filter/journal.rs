@@ -16,7 +16,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::identifier::{canonical_bytes, tagged_hash};
 use storage::{KvStore, StorageFault, Table};
 
@@ -77,7 +77,7 @@ impl Journal {
         }
         let tables_hash = tables_hash(kv)?;
         if std::mem::replace(&mut journal.tables_hash, tables_hash) != tables_hash
-            && !is_injected(Flaw::StaleFilterLoaded)
+            && !is_injected(InjectedBug::StaleFilterLoaded)
         {
             shards.fill_with(|| None);
         }

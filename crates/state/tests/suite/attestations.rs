@@ -198,13 +198,13 @@ fn a_provers_chain_has_no_gap_no_branch_and_no_repetition() {
 }
 
 /// Checks that the attestation chain test detects the injected bug `AttestationLinkUnchecked`.
-#[cfg(feature = "planted")]
+#[cfg(feature = "injected-bugs")]
 #[test]
 fn injected_bugs_are_detected() {
-    let bug = flaws::Flaw::AttestationLinkUnchecked;
-    flaws::plant(Some(bug));
+    let bug = injected_bugs::InjectedBug::AttestationLinkUnchecked;
+    injected_bugs::inject(Some(bug));
     let stored = accepted_out_of_chain();
-    flaws::plant(None);
+    injected_bugs::inject(None);
     assert_eq!(stored, ["a repetition", "one without its predecessor", "a gap"]);
     println!(
         "| `{bug}` | {} | `crates/state/tests/suite/attestations.rs` | invariant 11 | case 1 |",

@@ -90,16 +90,16 @@ fn preparation_changes_no_result() {
     assert_eq!(cases_changed_by_preparation(), []);
 }
 
-#[cfg(feature = "planted")]
+#[cfg(feature = "injected-bugs")]
 #[test]
 fn injected_bugs_are_detected() {
-    flaws::plant(Some(flaws::Flaw::StalePrefetchUsed));
+    injected_bugs::inject(Some(injected_bugs::InjectedBug::StalePrefetchUsed));
     assert_eq!(
         cases_changed_by_preparation(),
         [InterveningEntry::InputCreated, InterveningEntry::InputSpent, InterveningEntry::ReferenceUsed]
     );
     assert!(!archive_finds_later_fact());
-    flaws::plant(Some(flaws::Flaw::PreparedUnderOldValidators));
+    injected_bugs::inject(Some(injected_bugs::InjectedBug::PreparedUnderOldValidators));
     assert_eq!(cases_changed_by_preparation(), [InterveningEntry::ValidatorsChanged]);
-    flaws::plant(None);
+    injected_bugs::inject(None);
 }

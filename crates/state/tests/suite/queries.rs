@@ -90,10 +90,10 @@ fn a_query_reflects_one_head_if_flushes_overtake_it() {
     }
 }
 
-#[cfg(feature = "planted")]
+#[cfg(feature = "injected-bugs")]
 #[test]
 fn injected_bugs_are_detected() {
-    flaws::plant(Some(flaws::Flaw::QueryIgnoresFlush));
+    injected_bugs::inject(Some(injected_bugs::InjectedBug::QueryIgnoresFlush));
     assert!(!page_is_correct(2, 2));
-    flaws::plant(None);
+    injected_bugs::inject(None);
 }

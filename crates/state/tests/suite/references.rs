@@ -101,13 +101,13 @@ fn a_reference_does_not_settle_again_after_pruning() {
 }
 
 /// Checks that the reference pruning test detects the injected bug that prunes references together with history.
-#[cfg(feature = "planted")]
+#[cfg(feature = "injected-bugs")]
 #[test]
 fn injected_bugs_are_detected() {
-    let bug = flaws::Flaw::ReferenceForgottenWithHistory;
-    flaws::plant(Some(bug));
+    let bug = injected_bugs::InjectedBug::ReferencePrunedWithHistory;
+    injected_bugs::inject(Some(bug));
     let (is_paid_twice, _) = settles_again_after_pruning();
-    flaws::plant(None);
+    injected_bugs::inject(None);
     assert!(is_paid_twice);
     println!(
         "| `{bug}` | {} | `crates/state/tests/suite/references.rs` | a second payment | case 1 |",

@@ -123,13 +123,13 @@ fn precomputing_an_entry_changes_no_result() {
     assert_eq!(cases_changed_by_precomputing(), []);
 }
 
-#[cfg(feature = "planted")]
+#[cfg(feature = "injected-bugs")]
 #[test]
 fn injected_bugs_are_detected() {
     use Interruption::{ReplacedByNewLeader, Restamped, ValidatorsChanged};
-    flaws::plant(Some(flaws::Flaw::StalePrecomputedEffects));
+    injected_bugs::inject(Some(injected_bugs::InjectedBug::StalePrecomputedEffects));
     assert_eq!(cases_changed_by_precomputing(), [ReplacedByNewLeader, Restamped, ValidatorsChanged]);
-    flaws::plant(None);
+    injected_bugs::inject(None);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use client::strategy::Unsettled;
 use client::{BuildFault, Shortage, SignatureFault, visible_text};
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::{LogTime, Rejection};
 use proto::problem::{Effect, Family, MESSAGE_BYTES_MAX, abridged, codes, explain};
 use proto::{Problem, ProblemKind};
@@ -169,7 +169,9 @@ impl From<Unsettled> for EngineError {
         match reason {
             Unsettled::Rejected(rejection) => rejection.into(),
             Unsettled::Refused(problem) => problem.into(),
-            Unsettled::Unknown { .. } if is_injected(Flaw::UnknownHasNoEffect) => Self::NotSent(Box::new(reason)),
+            Unsettled::Unknown { .. } if is_injected(InjectedBug::UnknownHasNoEffect) => {
+                Self::NotSent(Box::new(reason))
+            }
             Unsettled::Unknown { .. } | Unsettled::Stopped => outcome_unknown(reason).into(),
             Unsettled::Shortage(Shortage::Insufficient { .. }) => Self::Insufficient(reason.to_string()),
             Unsettled::Shortage(_)

@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, MutexGuard, PoisonError};
 
-use flaws::{Flaw, is_injected};
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::{LogTime, Party};
 use proto::{Problem, ProblemKind};
 use tokio::sync::{Mutex, Semaphore, mpsc};
@@ -138,7 +138,7 @@ impl LineRunner {
         };
         let (properties, index) = self.spool.disk().run(count).await??;
         let index = Arc::new(index.into());
-        let dry_run = dry_run && !is_injected(Flaw::DryRunSettles);
+        let dry_run = dry_run && !is_injected(InjectedBug::DryRunSettles);
         let planner = if dry_run { self.planner.for_dry_run() } else { self.planner.clone() };
         let (queue_mode, source_file) = (
             if queue { QueueMode::Requested } else { QueueMode::Immediate },

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use client::holdings::LOOKUPS_MAX;
 use client::{AmountFault, AssetStatus, Client, Consistency, DecimalAmount, UndescribedUse, with_decimals};
-use flaws::{Flaw, is_injected};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::{AssetDescription, AssetType, Quantity, Sequence};
 use proto::{Problem, ProblemKind};
 use tokio::time::Instant;
@@ -45,7 +45,7 @@ impl CachedAsset {
     }
 
     fn needs_decimal_point(&self) -> bool {
-        (self.status.needs_decimal_point() && !is_injected(Flaw::DecimalsRescale))
+        (self.status.needs_decimal_point() && !is_injected(InjectedBug::DecimalsRescale))
             || (self.was_counted_in_minor_units && self.decimals().is_some_and(|decimals| decimals > 0))
     }
 

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use client::{Client, Consistency, Context, Outcome, TransactionBuilder};
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::LogTime;
 use proto::{Problem, ProblemKind};
 use tokio::sync::watch;
@@ -89,7 +89,11 @@ impl Calendar {
 
     /// The date of [`Self::ledger_time`].
     pub(crate) fn today(&self) -> SettlementDate {
-        self.zone().date_at(if is_injected(Flaw::TodayByLocalClock) { self.client.now() } else { self.ledger_time() })
+        self.zone().date_at(if is_injected(InjectedBug::TodayByLocalClock) {
+            self.client.now()
+        } else {
+            self.ledger_time()
+        })
     }
 
     /// The first day on which an instruction with this settlement date can still settle.

@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use client::{BatchEvents, Client, Consistency, LedgerMismatch};
-use flaws::{Flaw, is_injected};
 use futures::StreamExt;
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::{EventKind, Head, Party, TermsId};
 use proto::{Problem, ProblemKind};
 use tokio::sync::{Notify, watch};
@@ -198,7 +198,7 @@ impl Follower {
     /// # Errors
     /// Fails if no node responds, or the journal does not catch up in time.
     pub async fn until_current(&self) -> Result<(), Problem> {
-        if is_injected(Flaw::JournalTakenAsCurrent) {
+        if is_injected(InjectedBug::JournalTakenAsCurrent) {
             return Ok(());
         }
         let query = async { self.client.position(Consistency::Linearizable).await.map(|head| head.batch) };

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use client::holdings::{Accumulator, PAGE_OUTPUTS, accumulate};
 use client::{Client, Consistency, Total};
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::view::LiveOutput;
 use ledger::{Allocation, AssetType, Contract, Head, LogTime, OutputId, Party, Quantity, Sequence};
 use proto::Problem;
@@ -77,7 +77,7 @@ impl HoldingTally {
         let free = self.free.into_iter().filter(|(_, (_, count))| *count > 0);
         let mut assets: HeldAssets =
             free.map(|(asset, (free, _))| (asset, HeldAsset { free, ..HeldAsset::default() })).collect();
-        for locked in self.allocations.into_values().filter(|_| !is_injected(Flaw::LockedFundsUncounted)) {
+        for locked in self.allocations.into_values().filter(|_| !is_injected(InjectedBug::LockedFundsUncounted)) {
             let held = assets.entry(locked.asset).or_default();
             let (first, last) = held.lock_expiry_range.unwrap_or((locked.expires_at, locked.expires_at));
             held.lock_expiry_range = Some((first.min(locked.expires_at), last.max(locked.expires_at)));

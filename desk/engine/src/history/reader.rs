@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::LogTime;
 use proto::{Problem, ProblemKind};
 use serde::Serialize;
@@ -303,7 +303,7 @@ impl Reader {
     async fn is_known_cursor(&self, position: ReaderPosition, journal_position: u64) -> Result<bool, Problem> {
         Ok(match position {
             ReaderPosition::Start => true,
-            _ if is_injected(Flaw::PositionOfAnyHistory) => true,
+            _ if is_injected(InjectedBug::ForeignCursorAccepted) => true,
             ReaderPosition::Event(_, tag) | ReaderPosition::Page(_, tag) => {
                 self.journal.event_at(journal_position).await?.is_some_and(|event| event_tag(&event) == tag)
             }
@@ -416,7 +416,7 @@ impl EventCursor {
 
 /// Whether any part of `gap` comes after the position `after`.
 fn is_ahead(gap: &JournalGap, after: Option<u64>) -> bool {
-    after.is_none_or(|after| after.saturating_add(1) < gap.until.position()) && !is_injected(Flaw::GapUntold)
+    after.is_none_or(|after| after.saturating_add(1) < gap.until.position()) && !is_injected(InjectedBug::GapUnreported)
 }
 
 /// Whether a gap hides events that the desk was expected to deliver. Other gaps are only reported, because an added

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Client, Consistency};
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::{LogTime, Party, SignedHead};
 use proto::{Problem, ProblemKind};
 use tokio::time::{sleep, timeout};
@@ -285,7 +285,7 @@ impl Statements {
                 "the movements do not add up to the balances, so movements.sqlite is corrupt: restore it from a backup";
             return Err(Problem::new(ProblemKind::Internal, reason));
         }
-        if is_injected(Flaw::StatementLacksMovements) {
+        if is_injected(InjectedBug::StatementOmitsMovements) {
             statement.postings.iter_mut().for_each(|posting| posting.movements.retain(|moved| moved.event.is_some()));
         }
         Ok(statement)

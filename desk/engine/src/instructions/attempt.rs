@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use client::strategy::Unsettled;
 use client::{Client, Consistency};
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::{EventKind, Rejection, Terms};
 use proto::{Problem, ProblemKind};
 use tokio::time::{sleep, timeout};
@@ -196,7 +196,7 @@ impl Executor {
                 Some(_ended) => {}
             }
         };
-        if is_injected(Flaw::OfferHasOwnTerms) {
+        if is_injected(InjectedBug::OfferHasOwnTerms) {
             terms = Terms::referenced(terms.legs, &party, &reference);
         }
         let end = self.calendar.zone().start_of(entry.last_day.plus(1));

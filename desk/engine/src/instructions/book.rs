@@ -11,7 +11,7 @@ mod netting;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::{Leg, LogTime, NoteId, Party, SettlementReference, TermsId};
 use tokio::sync::oneshot;
 
@@ -232,7 +232,7 @@ impl Book {
         };
         let is_in_flight = matches!(attempt, Some(AttemptKind::Gross | AttemptKind::Netted));
         assert!(
-            is_settled || !is_in_flight || is_injected(Flaw::StopAnsweredAtOnce),
+            is_settled || !is_in_flight || is_injected(InjectedBug::StopAcknowledgedEarly),
             "an instruction in flight is never cancelled or expired"
         );
         let event;
@@ -322,7 +322,7 @@ impl Book {
     /// Returns the state that blocks the instruction regardless of matching and funds: awaiting approval, on hold or
     /// not due.
     pub(super) fn blocking_state(&self, entry: &QueuedInstruction) -> Option<QueuedState> {
-        let is_early = entry.details.date > Some(self.today) && !is_injected(Flaw::SettledBeforeDate);
+        let is_early = entry.details.date > Some(self.today) && !is_injected(InjectedBug::SettledBeforeDate);
         let stop = entry.stop_reason();
         let obstacles = [
             (

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use proto::{Problem, ProblemKind};
 use serde_json::json;
 use tokio::time::timeout;
@@ -174,7 +174,7 @@ impl ChangeProcessor {
             after.approval = if file.needs_approval { Approval::Awaited } else { after.approval };
         }
         self.state.with_book(|book| book.mark_stale(number).into_iter().for_each(|open| open.pending_stops += stops));
-        if stops > 0 && before.end.is_none() && !is_injected(Flaw::StopAnsweredAtOnce) {
+        if stops > 0 && before.end.is_none() && !is_injected(InjectedBug::StopAcknowledgedEarly) {
             // Another desk may have settled or offered the instruction. A stop takes effect even while the ledger is
             // down.
             if !catches_up_first {
@@ -366,7 +366,7 @@ pub(super) fn unseen_amendment_error(field: &str, entry: &QueuedInstruction) -> 
 
 pub(super) fn may_approve(caller: &dyn Caller, entry: &QueuedInstruction) -> Result<(), Problem> {
     let name = caller.name();
-    if entry.authors.iter().any(|author| author == name) && !is_injected(Flaw::AuthorApproves) {
+    if entry.authors.iter().any(|author| author == name) && !is_injected(InjectedBug::AuthorApproves) {
         let reason = format!("token {name} submitted or amended this instruction: another token must approve it");
         return Err(Problem::new(ProblemKind::Forbidden, reason));
     }

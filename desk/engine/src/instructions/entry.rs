@@ -3,7 +3,7 @@
 mod controls;
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::{EventKind, Leg, LogTime, NoteId, Party, Quantity, SettlementReference, Terms, TransactionId};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -278,7 +278,8 @@ impl QueuedInstruction {
             let own = self.details.deliver;
             let difference = leg.quantity.minor_units().abs_diff(own.quantity.minor_units());
             Leg { quantity: own.quantity, ..*leg } == own
-                && (difference <= self.tolerance.minor_units().unsigned_abs() || is_injected(Flaw::ToleranceUnlimited))
+                && (difference <= self.tolerance.minor_units().unsigned_abs()
+                    || is_injected(InjectedBug::ToleranceUnlimited))
         };
         record.status() == SettlementStatus::Settled
             && record.legs.len() == self.details.legs().len()

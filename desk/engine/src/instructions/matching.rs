@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use client::plain_text;
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::{AssetType, Leg, Party, Quantity, SettlementReference};
 
 use crate::model::calendar::SettlementDate;
@@ -111,7 +111,7 @@ impl Side {
     fn tolerates(&self, cash: Quantity, tolerance: Quantity) -> bool {
         let tolerance_max = self.tolerance.max(tolerance).minor_units().unsigned_abs();
         self.cash.quantity.minor_units().abs_diff(cash.minor_units()) <= tolerance_max
-            || is_injected(Flaw::ToleranceUnlimited)
+            || is_injected(InjectedBug::ToleranceUnlimited)
     }
 
     fn differences(&self, other: &Self) -> impl Iterator<Item = SideField> + use<> {

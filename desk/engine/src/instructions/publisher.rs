@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::Client;
-use flaws::{Flaw, is_injected};
 use futures::{StreamExt, stream};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::{NoteId, Party};
 use proto::Problem;
 use tokio::sync::watch;
@@ -183,7 +183,7 @@ impl Publisher {
         let chain = self.controls.read_chain(party, subject).await?;
         let is_recorded =
             cancellation.revision.map_or(chain.control.cancelled_by.is_some(), |own| chain.revisions.contains(&own));
-        if is_recorded || is_injected(Flaw::StopStaysLocal) {
+        if is_recorded || is_injected(InjectedBug::StopStaysLocal) {
             // a later request still needs its marker
             if let Entry::Occupied(pending) = self.gate.references().cancelled.entry(subject)
                 && pending.get().revision == cancellation.revision

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::{AssetType, Party};
 
 use super::funds::{Account, Amounts, FundingNeed, Funds};
@@ -212,7 +212,7 @@ impl Queues {
     pub(super) fn usable_funds(&self, account: &Account, rank: Rank) -> i128 {
         let free = self.unearmarked_funds(account, rank);
         let is_ahead = |queue: &&AccountQueue| queue.by_rank.first().is_some_and(|first| *first < rank);
-        match self.queue(account).filter(is_ahead).filter(|_| !is_injected(Flaw::LargeOnesStarve)) {
+        match self.queue(account).filter(is_ahead).filter(|_| !is_injected(InjectedBug::LargeInstructionsStarve)) {
             Some(queue) => queue.reservation.map_or(0, |(_, unreserved)| unreserved.min(free)),
             None => free,
         }
@@ -231,7 +231,7 @@ impl Queues {
     /// Earmarks the funds for which a settlement has waited at the front of a queue.
     fn earmark(&mut self, rank: Rank, need: &FundingNeed) {
         let is_first = self.queue(&need.account).is_some_and(|queue| queue.by_rank.first() == Some(&rank));
-        if is_first && self.is_unfunded(rank) && !is_injected(Flaw::FundedLegNotReserved) {
+        if is_first && self.is_unfunded(rank) && !is_injected(InjectedBug::FundedLegNotReserved) {
             let earmarks = self.earmarks.entry(need.account).or_default();
             earmarks.insert(rank, need.quantity);
             if earmarks.len() > EARMARKS_MAX {

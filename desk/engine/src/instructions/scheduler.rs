@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::Party;
 use proto::Problem;
 use tokio::time::{Instant, sleep, timeout};
@@ -87,7 +87,8 @@ impl Scheduler {
                 let funds = &mut book.queues.funds;
                 let interval =
                     SWEEP_INTERVAL.max(SWEEP_INTERVAL_PER_PARTY * u32::try_from(funds.len()).unwrap_or(u32::MAX));
-                if batch != swept_batch && swept_at.elapsed() >= interval && !is_injected(Flaw::ArrivalUnnoticed) {
+                if batch != swept_batch && swept_at.elapsed() >= interval && !is_injected(InjectedBug::ArrivalUnnoticed)
+                {
                     funds.schedule_sweep();
                     (swept_at, swept_batch) = (Instant::now(), batch);
                 }

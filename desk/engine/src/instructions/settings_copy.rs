@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 
 use crate::base::disk::DeskDisk;
 use crate::base::error::DeskFault;
@@ -26,7 +26,7 @@ impl SettingsCopy {
 
     /// Writes the encoded settings to the copy. Blocks on disk I/O.
     pub(super) fn write(&self, settings: &[u8]) -> io::Result<()> {
-        if is_injected(Flaw::SettingsNotMirrored) {
+        if is_injected(InjectedBug::SettingsNotMirrored) {
             return Ok(());
         }
         self.disk.write_text(&self.path, &format!("{} {}\n", hex::encode(settings), blake3::hash(settings)))

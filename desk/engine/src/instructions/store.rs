@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use borsh::BorshDeserialize;
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::identifier::canonical_bytes;
 use ledger::{LogTime, Party, SettlementReference};
 use proto::Problem;
@@ -109,7 +109,7 @@ impl InstructionStore {
                     // the ledger may have lost their markers
                     connection.execute(
                         "UPDATE cancellations SET is_pending = ?",
-                        [!is_injected(Flaw::StopsNotRepublished)],
+                        [!is_injected(InjectedBug::StopsNotRepublished)],
                     )?;
                 }
                 let query = "SELECT settings, doubt, (SELECT coalesce(max(number), 0) FROM instructions) FROM day";

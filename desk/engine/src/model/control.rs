@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::LogTime;
 use ledger::identifier::canonical_bytes;
 
@@ -186,7 +186,9 @@ impl ControlReplica {
     /// Places a hold. A file's hold does not replace a manual one, because a later file could then release it.
     pub(crate) fn place_hold(&mut self, level: HoldLevel, hold: Hold, now: LogTime) {
         let placed = Control { holds: [(level, hold)].into(), ..Control::default() }.join(&self.control);
-        if std::mem::replace(&mut self.control, placed) != self.control || !is_injected(Flaw::RepeatedHoldUnmarked) {
+        if std::mem::replace(&mut self.control, placed) != self.control
+            || !is_injected(InjectedBug::RepeatedHoldUnmarked)
+        {
             self.add_revision(now);
         }
     }

@@ -1,7 +1,7 @@
 //! Parses a reference into the spellings under which it may be recorded.
 
 use client::ReferenceForms;
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::SettlementReference;
 use proto::Problem;
 
@@ -9,7 +9,7 @@ use crate::base::error::parse_field;
 
 /// Parses the reference in a request field into its possible spellings.
 pub(crate) fn parse_reference_forms(field: &str, text: &str) -> Result<ReferenceForms, Problem> {
-    if is_injected(Flaw::SpellingsDiffer) {
+    if is_injected(InjectedBug::SpellingsDiffer) {
         return parse_field::<SettlementReference>(field, text).map(ReferenceForms::from);
     }
     parse_field(field, text)

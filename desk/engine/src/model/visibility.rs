@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::Party;
 
 use super::marker::is_marker;
@@ -43,6 +43,6 @@ impl Visibility {
             return false;
         }
         self.0.as_ref().is_none_or(|parties| record.parties().into_iter().any(|party| parties.contains(&party)))
-            || is_injected(Flaw::ConfinementIgnored)
+            || is_injected(InjectedBug::TokenScopeIgnored)
     }
 }

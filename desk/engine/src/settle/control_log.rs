@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use client::{Client, Context, TransactionBuilder};
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use key::MarkerKey;
 use ledger::{NoteId, Party};
 use proto::{Problem, ProblemKind};
@@ -87,7 +87,7 @@ impl ControlLog {
     pub(crate) async fn catch_up(&self) -> Result<(), Problem> {
         self.lease_used.notify_one();
         let has_lease = self.current_at().is_some_and(|at| at.elapsed() < LEASE);
-        if has_lease || is_injected(Flaw::CatchUpSkipped) { Ok(()) } else { Box::pin(self.renew_lease()).await }
+        if has_lease || is_injected(InjectedBug::CatchUpSkipped) { Ok(()) } else { Box::pin(self.renew_lease()).await }
     }
 
     /// Waits until the journal has every marker that has committed.
@@ -112,7 +112,7 @@ impl ControlLog {
 
     /// Waits until every other desk is guaranteed to see the markers that are now in the journal.
     pub(crate) async fn until_leases_expire(&self) {
-        if !is_injected(Flaw::LeaseNotAwaited) {
+        if !is_injected(InjectedBug::LeaseNotAwaited) {
             sleep_until(self.journal.markers().last_added_at() + LEASE + LEASE_MARGIN).await;
         }
     }
@@ -142,7 +142,7 @@ impl ControlLog {
                     chain.next_number = number + 1;
                     Some(chain.next_number)
                 }
-                (None, Some(pruned)) if !is_injected(Flaw::MarkersEndAtPruned) => {
+                (None, Some(pruned)) if !is_injected(InjectedBug::MarkersEndAtPruned) => {
                     Box::pin(self.next_retained_marker(party, subject, number, pruned.before_batch)).await?
                 }
                 (None, _) => None,

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::{AssetType, Leg, LogTime, NoteId, Party, TermsId};
 use proto::Problem;
 
@@ -98,7 +98,7 @@ impl DailyTotals {
             totals.reserved.insert(reference, (account, date, units));
             *totals.reserved_sums.entry((account, date)).or_default() += units;
         }
-        total > threshold.minor_units() && !is_injected(Flaw::DailyTotalIgnored)
+        total > threshold.minor_units() && !is_injected(InjectedBug::DailyTotalIgnored)
     }
 
     /// Releases a reservation. If the delivery's outcome is unknown, the amount still counts for the rest of the day.

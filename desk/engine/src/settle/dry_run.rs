@@ -1,7 +1,7 @@
 //! Previews the effect of instructions without executing them.
 //!
 //! ```text
-//! instruction ─► names, amounts, rights, what the ledger has (side by side) ─► the forecast (one after another) ─► the answer
+//! instruction ─► names, amounts, rights, what the ledger has (concurrently) ─► the forecast (one after another) ─► the response
 //! ```
 //! Invariant: nothing here signs, sends, writes or reserves, and the caller records no instruction.
 

@@ -8,7 +8,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::{NoteId, Party, SettlementReference};
 use proto::Problem;
 use tokio::sync::Notify;
@@ -195,7 +195,7 @@ impl SettlementGate {
     /// Blocks new immediate instructions with these references, and waits for in-flight instructions to finish.
     pub(crate) async fn claim(self: &Arc<Self>, references: Vec<NoteId>) -> ReferenceGuard {
         let guard = self.add_guard(&mut self.references(), GuardKind::Claim, references);
-        if !is_injected(Flaw::InFlightPaymentIgnored) {
+        if !is_injected(InjectedBug::InFlightPaymentIgnored) {
             drop(self.lock_when_unguarded(GuardKind::InFlight, &guard.references).await);
         }
         guard
@@ -216,7 +216,7 @@ impl SettlementGate {
         self.controls.catch_up().await.map_err(outcome_unknown)?;
         for reference in used {
             self.controls.names().expect_unblocked(&reference.party)?;
-            if self.stop_reason(reference).await?.is_some() && !is_injected(Flaw::ImmediateIgnoresStop) {
+            if self.stop_reason(reference).await?.is_some() && !is_injected(InjectedBug::ImmediateIgnoresStop) {
                 Box::pin(self.refuse_if_still_stopped(reference)).await?;
             }
         }

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use client::strategy::{Kept, ReferencePair, Request};
 use client::{Client, Signer};
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::{AssetType, NoteId, Party, SettlementReference, Terms, TermsId};
 use proto::Problem;
 use tokio::sync::{Mutex, Semaphore};
@@ -179,7 +179,7 @@ impl Settler {
             InstructionAction::Reject => [counterparty_key(OrderingKeyUse::Cancels), None],
             InstructionAction::Withdraw => [own_key(OrderingKeyUse::Cancels), None],
         };
-        if is_injected(Flaw::ItemsOvertake) {
+        if is_injected(InjectedBug::ItemsOvertake) {
             return Arc::<InstructionOrder>::default().issue_ticket([], terms_key_use(*action).is_some());
         }
         self.order.issue_ticket(keys.into_iter().flatten(), terms_key_use(*action).is_some())

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use client::Signer;
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::{AssetType, Party, SettlementReference, Terms};
 use proto::Problem;
 
@@ -35,7 +35,7 @@ impl DeskSwap {
     ) -> Self {
         let mut references = vec![(party, own_reference)];
         references.extend(further.second_reference.clone().map(|second| (party, second)));
-        if !is_injected(Flaw::SwapHasOneReference) {
+        if !is_injected(InjectedBug::SwapHasOneReference) {
             references.push((counterparty, counterparty_reference));
             references.extend(further.counterparty_second_reference.clone().map(|second| (counterparty, second)));
         }

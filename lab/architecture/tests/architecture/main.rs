@@ -124,7 +124,7 @@ fn the_product_contains_no_test_harness_code() {
     let found: Vec<_> = harness_crates.iter().filter(|name| product.contains_key(**name)).collect();
     assert!(found.is_empty(), "the product builds {found:?}");
     assert!(!product["tokio"].contains("test-util"), "{:?}", product["tokio"]);
-    assert!(!product["flaws"].contains("planted"), "{:?}", product["flaws"]);
+    assert!(!product["injected-bugs"].contains("injected-bugs"), "{:?}", product["injected-bugs"]);
     // checks that the names in the list still exist
     let harness_tree = tree("seriatim-lab");
     assert!(

@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::{Head, Party};
 use proto::Problem;
 use tokio::sync::{Notify, watch};
@@ -59,7 +59,7 @@ struct Subscriber {
 
 impl Subscriber {
     fn add_pending(&mut self, batches: &RangeInclusive<u64>) {
-        let earlier = self.pending.as_ref().filter(|_| !is_injected(Flaw::SubscriberSkipsBatch));
+        let earlier = self.pending.as_ref().filter(|_| !is_injected(InjectedBug::SubscriberSkipsBatch));
         self.pending = Some(*earlier.unwrap_or(batches).start()..=*batches.end());
         self.notify.notify_one();
     }

@@ -12,8 +12,8 @@ use std::time::Duration;
 use checker::Frontier;
 use client::archive::LogArchive;
 use client::{Client, Consistency};
-use flaws::{Flaw, is_injected};
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::batch::BatchRecord;
 use ledger::coverage::{BatchSet, Coverage};
 use ledger::merkle::verify_consistency;
@@ -56,7 +56,7 @@ pub(super) struct Recovery {
 impl LedgerFollower {
     /// Prepares the next session after a needed batch was found pruned. Fails with the reason if there is no way to continue.
     pub(super) async fn recover(&mut self, pruned: &Problem) -> Result<(), SessionEnd> {
-        if is_injected(Flaw::LateAttestationIgnored) {
+        if is_injected(InjectedBug::LateAttestationIgnored) {
             return Err(SessionEnd::Stuck(pruned.to_string()));
         }
         // An attestation from before a restart can commit late. One of the prover's own later checkpoints then suffices.

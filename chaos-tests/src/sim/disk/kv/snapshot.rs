@@ -11,7 +11,7 @@ use storage::{FileEntry, Manifest, SnapshotSink, SnapshotSource, StorageFault, T
 use super::{KvMedium, KvRows, lock_if_alive};
 use crate::check::Property;
 use crate::rng::lock;
-use crate::sim::bugs::PlantedBug;
+use crate::sim::bugs::EnvironmentBug;
 use crate::sim::disk::Corruption;
 
 pub(super) const CONTENT_FILE: &str = "content";
@@ -158,7 +158,7 @@ impl SnapshotSink for SimSnapshotSink {
         }
         self.medium.conditions.check_write(&self.medium.name)?;
         let mut state = lock_if_alive(&self.medium, self.generation)?;
-        if self.medium.has_bug(PlantedBug::RestoreKeepsOldRows) {
+        if self.medium.has_bug(EnvironmentBug::RestoreKeepsOldRows) {
             restored = state.visible_rows.clone().into_iter().chain(restored).collect();
         }
         state.replace(restored, corruption);

@@ -82,7 +82,7 @@ pub(super) async fn fetch_node_key(
     let (address, info) = 'found: loop {
         for other in others.clone() {
             if let Some(info) = fetch_cluster_info(access, other).await.ok().filter(|info| info.node == node) {
-                break 'actual_node (other, info);
+                break 'found (other, info);
             }
         }
         match (fetch_cluster_info(access, known_address).await, supplied_key) {

@@ -11,7 +11,7 @@
 
 use std::sync::Arc;
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::Party;
 use proto::Problem;
 use trades::{LineDue, LineReason};
@@ -80,7 +80,7 @@ impl FileSession {
         let is_cancellation = line.due == LineDue::Cancelled;
         let (names, is_in_file) = self.stopped_identities(line).await?;
         let mut found = Vec::new();
-        for name in names.iter().filter(|_| !is_injected(Flaw::HoldLeavesProposal)) {
+        for name in names.iter().filter(|_| !is_injected(InjectedBug::HoldLeavesProposal)) {
             self.runner.planner.check_acts_for(&*self.caller, &name.party)?;
             found.extend(self.withdraw(line.number, name, stop).await?.map(|own_settlement| (name, own_settlement)));
         }

@@ -1,6 +1,6 @@
 //! Builds the request for a queued instruction from a file line.
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::{LogTime, SettlementReference};
 use proto::Problem;
 use trades::{CalendarDay, LineDue};
@@ -134,7 +134,7 @@ impl FileSession {
                 line.is_held()
                     && settlement.status() == SettlementStatus::Open
                     && OfferReference::from_record(&settlement.record).is_some_and(|(seller, _)| seller == name.party)
-                    && !is_injected(Flaw::FileHoldStaysLocal)
+                    && !is_injected(InjectedBug::FileHoldStaysLocal)
             };
             if is_stopped
                 || self

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use client::{BatchEvents, Consistency};
-use flaws::{Flaw, is_injected};
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::{Head, Party};
 use proto::Problem;
 
@@ -81,7 +81,7 @@ impl Follower {
             self.journal.add_gap(gap.clone()).await.map_err(journal_failed)?;
         }
         if let Some(end) = gaps.iter().map(|gap| gap.until).max_by_key(|until| until.sequence)
-            && !is_injected(Flaw::OldProposalsUnlisted)
+            && !is_injected(InjectedBug::OldProposalsUnlisted)
         {
             reconcile(&self.client, &self.journal, &parties, &end, next_batch).await?;
         }
@@ -109,7 +109,7 @@ impl Follower {
         let last = self.journal.last_event().await.map_err(journal_failed)?;
         let end = JournalEnd { head: followed.head, last_event: last, is_same_incarnation };
         let mut continuity = continuity::check(&self.client, &end, newest).await?;
-        if is_injected(Flaw::RestoreUnnoticed)
+        if is_injected(InjectedBug::RestoreUnnoticed)
             && matches!(continuity, LedgerContinuity::Diverged | LedgerContinuity::Unverifiable)
         {
             continuity = LedgerContinuity::HasLastEvent;

@@ -20,7 +20,7 @@ pub(crate) const FILE_NAME: &str = "journal.sqlite";
 const CORRUPTION_ADVICE: &str =
     "Restore it from a backup, or start once with --new-journal to rebuild it from the history that the ledger retains";
 
-const SCHEMA: Schema = Schema { name: "journal", migrations: &[SCHEMA_V1, SCHEMA_V2], describe_error };
+const SCHEMA: Schema = Schema { name: "journal", migrations: &[SCHEMA_V1, SCHEMA_V2], describe_error: explain };
 
 /// Opens the journal, creating it if necessary. With `set_aside_at`, an existing journal is first renamed with that
 /// timestamp.

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use client::{PolicySigner, Signer};
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::Party;
 use proto::{Problem, ProblemKind};
 
@@ -24,7 +24,7 @@ impl Names {
             let state = keys.state();
             (state.file.as_ref().map(|file| file.marker_secret), state.keys.clone())
         };
-        if is_injected(Flaw::MarkerSecretRederived) && in_file.is_some() {
+        if is_injected(InjectedBug::MarkerSecretRederived) && in_file.is_some() {
             return Ok(*blake3::hash(&ledger::identifier::canonical_bytes(&public_keys(&opened))).as_bytes());
         }
         // the founding key yields a different secret on each ledger

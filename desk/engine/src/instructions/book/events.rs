@@ -1,7 +1,7 @@
 //! Applies ledger events to the book. Only an event can mark an instruction as settled, regardless of who submitted the
 //! transaction.
 
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::{EventKind, NoteId};
 
 use super::{AttemptKind, Book};
@@ -16,7 +16,7 @@ use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus};
 impl Book {
     /// Applies an event. Idempotent, and tolerates late events about the desk's own offers.
     pub(in crate::instructions) fn apply(&mut self, record: &SettlementRecord) {
-        if record.event != EventKind::Proposed && !is_injected(Flaw::ArrivalUnnoticed) {
+        if record.event != EventKind::Proposed && !is_injected(InjectedBug::ArrivalUnnoticed) {
             let is_refund = record.status() != SettlementStatus::Settled;
             record.legs.iter().for_each(|leg| {
                 self.queues.funds.mark_stale((if is_refund { leg.payer } else { leg.receiver }, leg.asset))

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use flaws::{Flaw, is_injected};
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::{LogTime, TransactionId};
 
 use super::{DESK_ACTOR, InstructionDetails, QueuedInstruction};
@@ -95,7 +95,7 @@ impl QueuedInstruction {
     /// only holds placed by files.
     pub(in crate::instructions) fn releasable_holds(&self, actor: Actor<'_>) -> Vec<HoldLevel> {
         let holds = self.merged_control().holds.into_iter().rev();
-        let allowed = holds.filter(|(level, _)| *level <= actor.level || is_injected(Flaw::AnyoneReleasesHold));
+        let allowed = holds.filter(|(level, _)| *level <= actor.level || is_injected(InjectedBug::AnyoneReleasesHold));
         let is_file = actor.source == HoldSource::File;
         let lifted = allowed.filter(|(_, hold)| !is_file || hold.source == HoldSource::File).map(|(level, _)| level);
         lifted.take(if is_file { usize::MAX } else { 1 }).collect()
@@ -130,7 +130,7 @@ impl QueuedInstruction {
         let is_unseen = |it: &LastAmendment| !it.seen_by.contains(approver) && (file.is_none() || it.file != file);
         self.approval == Approval::Awaited
             && self.controls.amendment.as_ref().is_some_and(is_unseen)
-            && !is_injected(Flaw::UnseenAmendmentApproved)
+            && !is_injected(InjectedBug::UnseenAmendmentApproved)
     }
 
     /// Binds a new instruction's references to its terms, if those need an approval.
@@ -191,7 +191,7 @@ impl QueuedInstruction {
         transaction: TransactionId,
         now: LogTime,
     ) {
-        if self.controls.exception.is_none() && !is_injected(Flaw::ExceptionUnreported) {
+        if self.controls.exception.is_none() && !is_injected(InjectedBug::ExceptionUnreported) {
             let description =
                 format!("its reference settled in transaction {transaction} although it was {}", stop.description());
             tracing::warn!(

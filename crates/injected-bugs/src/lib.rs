@@ -8,17 +8,17 @@
 use std::fmt;
 
 /// Whether this build supports bug injection.
-pub const COMPILED: bool = cfg!(feature = "planted");
+pub const COMPILED: bool = cfg!(feature = "injected-bugs");
 
-macro_rules! flaws {
+macro_rules! injected_bugs {
     ($($(#[doc = $doc:literal])+ $name:ident;)+) => {
         /// A bug that a test can inject into production code.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        pub enum Flaw {
+        pub enum InjectedBug {
             $($(#[doc = $doc])+ $name,)+
         }
 
-        impl Flaw {
+        impl InjectedBug {
             /// Every bug that can be injected.
             pub const ALL: &[Self] = &[$(Self::$name,)+];
 
@@ -31,7 +31,7 @@ macro_rules! flaws {
     };
 }
 
-flaws! {
+injected_bugs! {
     /// Appended log entries are reported as durable as soon as they are queued, before they are synced.
     AppendBeforeSync;
     /// A node grants a vote before the vote is synced to disk.
@@ -76,17 +76,17 @@ flaws! {
     /// A reference of an earlier batch can be used again.
     ReferenceUsedAgain;
     /// A used reference is pruned together with its batch, so it can be used again.
-    ReferenceForgottenWithHistory;
+    ReferencePrunedWithHistory;
     /// When a transaction of an atomic group is rejected, the group's earlier transactions stay committed.
-    HalfAGroup;
+    GroupPartlyApplied;
     /// Log time follows the leader's clock even when that clock runs backwards.
     LogTimeRunsBack;
     /// Log time stops advancing at the fiftieth batch.
     LogTimeStandsStill;
     /// Log time follows the leader's clock, however far that clock is from those of the other nodes.
-    OneClockBelieved;
+    SingleClockTrusted;
     /// A replica produces outcomes in a random order.
-    OutcomesByChance;
+    NondeterministicOutcomes;
     /// Validator certificates are accepted without verifying their signatures.
     CertificateUnchecked;
     /// Signatures of transactions are not verified.
@@ -127,7 +127,7 @@ flaws! {
     /// A rolled-back disk is accepted although it is missing entries that the member has acknowledged.
     AcknowledgedUnchecked;
     /// A restored cluster reuses the incarnation of the original cluster.
-    IncarnationKept;
+    IncarnationReused;
     /// Messages between nodes are accepted without checking the id of the addressed or the responding node.
     AddresseeUnchecked;
     /// Messages between nodes are accepted from any ledger and any incarnation.
@@ -139,7 +139,7 @@ flaws! {
     /// A newly started process is accepted as a member while another process still responds as that member.
     SecondCopyUnchecked;
     /// A node whose disk was rejected by its peers loses the record of that exclusion when it restarts.
-    ExclusionForgotten;
+    ExclusionNotPersisted;
     /// Replicas compare heads only at one batch, and only when a batch is new.
     HeadsComparedAtOneBatch;
     /// A desk treats different spellings of one reference as different references.
@@ -157,7 +157,7 @@ flaws! {
     /// A desk's swap leaves the counterparty's reference unused.
     SwapHasOneReference;
     /// A node accepts a read credential without verifying its signature.
-    PassUnverified;
+    ReadCredentialUnverified;
     /// A private ledger reveals the status of any terms to any caller that has a read credential.
     OthersTermsShown;
     /// On a private ledger, updates include the outcome records of all parties.
@@ -167,15 +167,15 @@ flaws! {
     /// On a private ledger, a desk pays straight from a shard, whose size the counterparty sees.
     BalanceShown;
     /// A desk lists all its settlements for a caller that has a party-scoped token.
-    ConfinementIgnored;
+    TokenScopeIgnored;
     /// A desk responds from its journal without checking that the journal has caught up with the ledger.
     JournalTakenAsCurrent;
     /// A desk does not detect that the ledger that its journal follows has been restored.
     RestoreUnnoticed;
     /// A reader's cursor is accepted even if it belongs to a different history.
-    PositionOfAnyHistory;
+    ForeignCursorAccepted;
     /// The event feed continues across a gap in the journal without reporting the gap.
-    GapUntold;
+    GapUnreported;
     /// After a gap in a desk's journal, open proposals are not reloaded from the ledger's state.
     OldProposalsUnlisted;
     /// Balances omit the funds that are locked in open proposals.
@@ -196,11 +196,11 @@ flaws! {
     /// A restored ledger resumes without its governors' approval.
     RestoreUnapproved;
     /// A snapshot is installed although no other node has co-signed it.
-    SnapshotUnvouched;
+    SnapshotNotCosigned;
     /// A queued instruction settles before its date.
     SettledBeforeDate;
     /// A hold or a cancellation is confirmed while the instruction is settling.
-    StopAnsweredAtOnce;
+    StopAcknowledgedEarly;
     /// The author of an instruction approves it.
     AuthorApproves;
     /// A desk does not record holds and cancellations on the ledger.
@@ -256,11 +256,11 @@ flaws! {
     /// Incoming funds do not wake the instructions that are waiting for them.
     ArrivalUnnoticed;
     /// Small settlements use the funds that a large settlement is waiting for.
-    LargeOnesStarve;
+    LargeInstructionsStarve;
     /// A party signs a netted transaction without checking its net change.
     NettingUnchecked;
     /// A statement omits the movements that have no reference.
-    StatementLacksMovements;
+    StatementOmitsMovements;
     /// A read that hits corruption fails without reporting it.
     CorruptReadUnreported;
     /// The scrubber ignores the corruption that it finds.
@@ -368,7 +368,7 @@ flaws! {
     /// An open stream continues after a policy change has revoked its read credential.
     StreamOutlivesRotation;
     /// A private ledger reveals a transaction's outcome to the sender of an unauthorised copy.
-    UnauthorisedDuplicateAnswered;
+    UnauthorisedDuplicateDisclosed;
     /// A gateway reports a definite rejection although a rotated counterparty can still sign the transaction.
     UnauthorisedIsFinal;
     /// After a restart or a snapshot, a replica treats parties with a stored policy as having none.
@@ -379,27 +379,27 @@ flaws! {
     MarkerSecretRederived;
 }
 
-impl fmt::Display for Flaw {
+impl fmt::Display for InjectedBug {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "{self:?}")
     }
 }
 
-#[cfg(not(feature = "planted"))]
-mod planted {
-    use super::Flaw;
+#[cfg(not(feature = "injected-bugs"))]
+mod injected {
+    use super::InjectedBug;
 
     /// Returns whether the bug is injected in the current thread.
     #[inline]
     #[must_use]
-    pub const fn is_injected(_flaw: Flaw) -> bool {
+    pub const fn is_injected(_bug: InjectedBug) -> bool {
         false
     }
 
     /// Returns a pseudo-random Boolean, for injected bugs that behave randomly. Always `false` in this build.
     #[inline]
     #[must_use]
-    pub const fn toss() -> bool {
+    pub const fn random_bool() -> bool {
         false
     }
 
@@ -412,17 +412,17 @@ mod planted {
     }
 }
 
-#[cfg(feature = "planted")]
-mod planted {
+#[cfg(feature = "injected-bugs")]
+mod injected {
     use std::cell::Cell;
 
-    use super::Flaw;
+    use super::InjectedBug;
 
     /// The largest error of a simulated local clock, in milliseconds.
     const LOCAL_CLOCK_ERROR_MS_MAX: u64 = 1_000;
 
     thread_local! {
-        static PLANTED: Cell<Option<Flaw>> = const { Cell::new(None) };
+        static INJECTED: Cell<Option<InjectedBug>> = const { Cell::new(None) };
         /// The state of the pseudo-random generator. Injecting a bug resets the state, so that each seed replays
         /// exactly.
         static RANDOM_STATE: Cell<u64> = const { Cell::new(0) };
@@ -439,13 +439,13 @@ mod planted {
 
     /// Returns whether the bug is injected in the current thread.
     #[must_use]
-    pub fn is_injected(flaw: Flaw) -> bool {
-        PLANTED.get() == Some(flaw)
+    pub fn is_injected(bug: InjectedBug) -> bool {
+        INJECTED.get() == Some(bug)
     }
 
     /// Returns a pseudo-random Boolean, for injected bugs that behave randomly.
     #[must_use]
-    pub fn toss() -> bool {
+    pub fn random_bool() -> bool {
         draw().is_multiple_of(2)
     }
 
@@ -458,10 +458,10 @@ mod planted {
     }
 
     /// Injects a bug in the current thread, replacing any previous bug. `None` disables injection.
-    pub fn plant(flaw: Option<Flaw>) {
-        PLANTED.set(flaw);
+    pub fn inject(bug: Option<InjectedBug>) {
+        INJECTED.set(bug);
         RANDOM_STATE.set(0);
     }
 }
 
-pub use planted::*;
+pub use injected::*;
