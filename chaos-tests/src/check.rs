@@ -284,7 +284,6 @@ impl CheckResults {
     }
 
     /// Returns whether there is a definite violation, as opposed to only undecided checks.
-    #[must_use]
     pub fn is_violated(&self) -> bool {
         self.violations.iter().any(|violation| !violation.is_undecided)
     }
@@ -298,7 +297,6 @@ impl CheckResults {
     }
 
     /// Returns the violations and undecided checks. Empty if the run passed.
-    #[must_use]
     pub fn violations(&self) -> &[PropertyViolation] {
         &self.violations
     }

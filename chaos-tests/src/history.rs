@@ -105,7 +105,6 @@ impl ReportedOutcome {
     }
 
     /// Returns the transaction's log position and outcome, if it was sequenced.
-    #[must_use]
     pub const fn record(&self) -> Option<&OutcomeRecord> {
         match self {
             Self::Sequenced(record) => Some(record),
@@ -158,7 +157,6 @@ impl Journal {
     }
 
     /// All calls so far.
-    #[must_use]
     pub fn operations(&self) -> &[Operation] {
         &self.operations
     }
@@ -220,7 +218,6 @@ impl Journal {
     }
 
     /// Returns the submissions in which at least one transaction still has an unknown outcome.
-    #[must_use]
     pub fn unresolved_submissions(&self) -> Vec<(OperationId, Vec<Bytes>)> {
         let unknown = self.operations.iter().enumerate().filter(|(_, operation)| operation.responded_at.is_none());
         unknown

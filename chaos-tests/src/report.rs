@@ -158,7 +158,6 @@ pub struct CheckVerdict {
 
 impl CheckVerdict {
     /// The result in a few words.
-    #[must_use]
     pub fn summary(&self) -> String {
         match (self.violations, self.undecided) {
             (0, 0) => "holds".to_owned(),
@@ -212,7 +211,6 @@ pub struct DriverReport {
 
 impl DriverReport {
     /// Returns a one-line summary of the drivers' faults and call results.
-    #[must_use]
     pub fn summary(&self) -> String {
         let results: Vec<String> = self.results.iter().map(|(name, count)| format!("{count} {name}")).collect();
         let (faults, calls) = (self.faults.len(), self.results.values().sum::<u64>());
@@ -315,7 +313,6 @@ impl LiveReport {
     }
 
     /// The overall result. A violation takes precedence over a check that could not decide.
-    #[must_use]
     pub fn result(&self) -> RunResult {
         if self.verdicts.iter().any(|verdict| verdict.violations > 0) {
             RunResult::Violated
@@ -327,7 +324,6 @@ impl LiveReport {
     }
 
     /// The overall result as a sentence.
-    #[must_use]
     pub fn conclusion(&self) -> &'static str {
         match self.result() {
             RunResult::Passed if self.setting.cluster.is_some() => "PASSED. All checks that ran have passed.",
@@ -341,7 +337,6 @@ impl LiveReport {
     }
 
     /// A summary of the availability check; `None` if no fault was checked.
-    #[must_use]
     pub fn availability_summary(&self) -> Option<String> {
         let windows = &self.availability_windows;
         let direct = windows.iter().map(|window| window.direct_stall).reduce(f64::max)?;
@@ -354,7 +349,6 @@ impl LiveReport {
     }
 
     /// The outages and leader changes in order of time, each with its start in seconds and a description.
-    #[must_use]
     pub fn observations(&self) -> Vec<(f64, String)> {
         let outages = self.outages.iter().map(|outage| (outage.begin, outage.to_string()));
         let mut all: Vec<_> =
@@ -367,7 +361,6 @@ impl LiveReport {
     ///
     /// # Panics
     /// Never: JSON can represent every field.
-    #[must_use]
     pub fn to_json(&self) -> String {
         #[derive(Serialize)]
         struct WithResult<'a> {

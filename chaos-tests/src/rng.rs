@@ -35,7 +35,6 @@ impl SeededRng {
     }
 
     /// Returns a uniformly random `u64`.
-    #[must_use]
     pub fn next_u64(&self) -> u64 {
         self.lock_rng().next_u64()
     }
@@ -69,7 +68,6 @@ impl SeededRng {
     }
 
     /// Returns 32 random bytes for seeding a key.
-    #[must_use]
     pub fn key_seed(&self) -> [u8; 32] {
         let mut seed = [0; 32];
         self.fill(&mut seed);

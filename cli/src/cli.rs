@@ -132,7 +132,6 @@ impl Cli {
     }
 
     /// The runtime for the command. A prover needs only one thread for its network, because it proves on a thread of its own.
-    #[must_use]
     pub fn runtime(&self) -> tokio::runtime::Builder {
         if matches!(self.command, CliCommand::Prover(_)) {
             return tokio::runtime::Builder::new_current_thread();

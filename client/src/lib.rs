@@ -19,6 +19,8 @@
 //! Deliberately absent: storage and Raft. Time comes from `tokio::time` and [`seams::Clock`], randomness from
 //! [`seams::Entropy`], and nodes are behind [`LedgerApi`], so the same client runs in the simulator.
 
+#![warn(clippy::missing_errors_doc)]
+
 // Each layer imports only the layers before it.
 mod transaction;
 mod connection;

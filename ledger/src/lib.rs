@@ -5,6 +5,7 @@
 //!
 //! Deliberately absent: I/O, clocks, threads, randomness. Time, parallelism and the view of the state are
 //! arguments, so that every replica, validator, prover and simulator computes the same bytes.
+#![warn(clippy::missing_errors_doc)]
 #![deny(clippy::arithmetic_side_effects, clippy::indexing_slicing, clippy::float_arithmetic)]
 
 pub mod identifier;

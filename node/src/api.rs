@@ -209,13 +209,11 @@ impl Api {
     }
 
     /// Whether the node is stopping.
-    #[must_use]
     pub fn is_stopping(&self) -> bool {
         self.0.stopping.load(Ordering::Acquire)
     }
 
     /// Returns the facts about the node that are available before its replica starts.
-    #[must_use]
     pub fn info(&self) -> &NodeInfo {
         &self.0.info
     }

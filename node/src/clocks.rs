@@ -142,7 +142,6 @@ impl Clocks {
     }
 
     /// How far this node's clock is ahead of the median, in milliseconds; negative if it is behind.
-    #[must_use]
     pub fn ahead_ms(&self) -> i64 {
         let local = to_signed(self.local_clock.unix_millis());
         let members = self.status.get().map(|status| Arc::clone(&status.borrow().members));

@@ -78,7 +78,6 @@ impl Connectivity {
     }
 
     /// The number of calls that this node has sent to the leader through another node.
-    #[must_use]
     pub fn relayed_calls(&self) -> u64 {
         self.0.relayed_calls.load(Ordering::Relaxed)
     }
@@ -124,7 +123,6 @@ impl Connectivity {
 
 impl Replica {
     /// Whether enough validators are usable to certify a bundle, counting this node and its standby validators. It makes no call.
-    #[must_use]
     pub fn can_get_certificates(&self) -> bool {
         !matches!(self.pool().supply(&self.state().configuration().validators), CertificateSupply::Insufficient { .. })
     }

@@ -423,32 +423,27 @@ impl Gateway {
     }
 
     /// Returns the number of admitted transactions that are awaiting an outcome.
-    #[must_use]
     pub fn queued_transactions(&self) -> usize {
         self.0.queued_transactions.load(Ordering::Acquire)
     }
 
     /// Returns the total size of the admitted transactions that are awaiting an outcome.
-    #[must_use]
     pub fn queued_bytes(&self) -> usize {
         self.0.queued_bytes.load(Ordering::Acquire)
     }
 
     /// Bundles in flight by lane: light, bulk.
-    #[must_use]
     pub fn bundles_in_flight(&self) -> [(&'static str, usize); 2] {
         let [light, bulk] = &self.0.in_flight;
         [("light", light.count()), ("bulk", bulk.count())]
     }
 
     /// The metrics that the gateway shares with the state machine.
-    #[must_use]
     pub fn transaction_metrics(&self) -> &TransactionMetrics {
         &self.0.dependencies.metrics
     }
 
     /// The gateway's own metrics.
-    #[must_use]
     pub fn metrics(&self) -> GatewayMetrics {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let counters = &self.0.counters;

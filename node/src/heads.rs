@@ -172,7 +172,6 @@ impl HeadExchange {
     }
 
     /// Returns a watch that holds the reason once this replica finds that its own state has diverged.
-    #[must_use]
     pub fn watch_divergence(&self) -> watch::Receiver<Option<String>> {
         self.divergence.subscribe()
     }
@@ -184,14 +183,12 @@ impl HeadExchange {
     }
 
     /// The newest signed head. Before the first round, only this node has signed it.
-    #[must_use]
     pub fn newest_signed(&self) -> SignedHead {
         let stored = self.signed_heads().back().cloned();
         stored.unwrap_or_else(|| self.sign_locally(*self.newest_head.borrow()))
     }
 
     /// The newest head, with the signatures that its round collected. Before its round, only this node has signed it.
-    #[must_use]
     pub fn current_signed(&self) -> SignedHead {
         let head = *self.newest_head.borrow();
         let stored = self.signed_heads().iter().find(|signed| signed.head == head).cloned();

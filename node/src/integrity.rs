@@ -138,13 +138,11 @@ impl Integrity {
     }
 
     /// Whether the node has stopped taking part in order to repair its tables.
-    #[must_use]
     pub fn is_repairing(&self) -> bool {
         self.pending_repair().is_some()
     }
 
     /// Whether corruption was found in the tables, and is not repaired yet.
-    #[must_use]
     pub fn has_corrupt_tables(&self) -> bool {
         self.state().record.tables_finding.is_some()
     }

@@ -55,7 +55,6 @@ impl MessageLimits {
     }
 
     /// Returns the total size of incomplete messages, excluding the exempt bytes of each.
-    #[must_use]
     pub fn held_bytes(&self) -> usize {
         self.held_bytes.load(Ordering::Acquire)
     }

@@ -212,20 +212,17 @@ impl Peers {
     }
 
     /// The cluster's incarnation, once this node has heard of one.
-    #[must_use]
     pub fn incarnation(&self) -> Option<Incarnation> {
         self.incarnation_in(&self.state())
     }
 
     /// Whether the cluster has registered this process start, so that an older copy of the disk can be detected. Always
     /// true before protocol 6.
-    #[must_use]
     pub fn is_registered(&self) -> bool {
         self.incarnation().is_none() || self.applied().registered_start(self.id()) == Some(self.0.disk.start)
     }
 
     /// Returns the reason why this process is excluded from the cluster, if it is.
-    #[must_use]
     pub fn exclusion(&self) -> Option<Exclusion> {
         self.state().record.excluded
     }
@@ -264,7 +261,6 @@ impl Peers {
 
     /// Returns a warning for each refused process that used a member's id, for each unconfirmed claim that this node is
     /// excluded, and for a pending change of this node's address.
-    #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let state = self.state();
         let members = state.peers.iter().filter(|(node, _)| self.membership_address(**node).is_some());
@@ -278,7 +274,6 @@ impl Peers {
     }
 
     /// The number of refused messages, by reason.
-    #[must_use]
     pub fn refusals(&self) -> Vec<(&'static str, u64)> {
         self.0.refusals.counts()
     }

@@ -81,43 +81,36 @@ impl fmt::Debug for Replica {
 
 impl Replica {
     /// This node's id.
-    #[must_use]
     pub fn id(&self) -> NodeId {
         self.0.dependencies.sequencer.id()
     }
 
     /// The key that signs this node's heads.
-    #[must_use]
     pub fn party(&self) -> ledger::Party {
         self.0.key.party()
     }
 
     /// The other nodes.
-    #[must_use]
     pub fn peers(&self) -> &Peers {
         &self.0.peers
     }
 
     /// Returns this node's connectivity to the leader and the validators.
-    #[must_use]
     pub fn connectivity(&self) -> &Connectivity {
         &self.0.connectivity
     }
 
     /// What is known about corruption on this node's disk.
-    #[must_use]
     pub fn integrity(&self) -> &Integrity {
         &self.0.integrity
     }
 
     /// The measured round trips to the other members.
-    #[must_use]
     pub fn round_trips(&self) -> &RoundTrips {
         &self.0.dependencies.round_trips
     }
 
     /// Returns a warning, with the setting to change, if the round trip to a member is longer than the timers allow.
-    #[must_use]
     pub fn round_trip_warning(&self) -> Option<String> {
         self.round_trips().warning(self.sequencer().options().rtt_max())
     }
@@ -143,50 +136,42 @@ impl Replica {
     }
 
     /// Why this node accepts no writes, if it was restored and may not be the only restore.
-    #[must_use]
     pub fn restore_obstacle(&self) -> Option<RestoreObstacle> {
         self.0.dependencies.restore_guard.obstacle()
     }
 
     /// Returns how far this node's clock has jumped ahead of log time, if the node is the only voter and has stopped
     /// sequencing for that reason.
-    #[must_use]
     pub fn clock_leap(&self) -> Option<ClockLeap> {
         self.clocks().next_log_time(&self.0.dependencies.heads.borrow()).err()
     }
 
     /// The gateway, which takes submissions.
-    #[must_use]
     pub fn gateway(&self) -> &Gateway {
         &self.0.gateway
     }
 
     /// This replica's member of the Raft group.
-    #[must_use]
     pub fn sequencer(&self) -> &Sequencer {
         &self.0.dependencies.sequencer
     }
 
     /// The ledger's state, for reads. Reads of history block, so run them on [`Self::compute`].
-    #[must_use]
     pub fn state(&self) -> &Arc<LedgerState> {
         &self.0.dependencies.state
     }
 
     /// The pool of validators.
-    #[must_use]
     pub fn pool(&self) -> &ValidatorPool {
         &self.0.dependencies.pool
     }
 
     /// This node's clock, compared with those of the other nodes.
-    #[must_use]
     pub fn clocks(&self) -> &Clocks {
         &self.0.dependencies.clocks
     }
 
     /// The threads for blocking reads.
-    #[must_use]
     pub fn compute(&self) -> &dyn Compute {
         &*self.0.compute
     }
@@ -206,7 +191,6 @@ impl Replica {
     }
 
     /// The log engine's counters since it was opened.
-    #[must_use]
     pub fn log_stats(&self) -> LogMetrics {
         self.0.log.metrics()
     }
@@ -234,31 +218,26 @@ impl Replica {
     }
 
     /// Watches the newest head.
-    #[must_use]
     pub fn watch_heads(&self) -> watch::Receiver<Head> {
         self.0.dependencies.heads.clone()
     }
 
     /// Watches the number of attestations.
-    #[must_use]
     pub fn watch_attestations(&self) -> watch::Receiver<u64> {
         self.0.attestations.clone()
     }
 
     /// The newest head that a signing round has covered, with the signatures of that round.
-    #[must_use]
     pub fn newest_signed_head(&self) -> SignedHead {
         self.0.heads.newest_signed()
     }
 
     /// How this replica differs from others, if the last comparison found that it does.
-    #[must_use]
     pub fn head_difference(&self) -> Option<HeadDifference> {
         self.0.heads.difference()
     }
 
     /// Returns warnings about conditions that only an operator or the governors can resolve.
-    #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let unapproved = self.state().governance([]).restored.map(|restored| {
             format!(
@@ -271,7 +250,6 @@ impl Replica {
     }
 
     /// The newest head, possibly signed by this node alone.
-    #[must_use]
     pub fn signed_current_head(&self) -> SignedHead {
         self.0.heads.current_signed()
     }

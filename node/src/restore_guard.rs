@@ -129,7 +129,6 @@ impl RestoreGuard {
     }
 
     /// Why the node must not accept writes now.
-    #[must_use]
     pub fn obstacle(&self) -> Option<RestoreObstacle> {
         self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
     }

@@ -39,7 +39,6 @@ impl RoundTrips {
     }
 
     /// Returns the RTT to each member that has responded to one of its last two probes.
-    #[must_use]
     pub fn by_member(&self) -> BTreeMap<NodeId, Duration> {
         let results = self.results();
         let responding = results.iter().filter(|(_, samples)| samples.iter().rev().take(2).any(Option::is_some));

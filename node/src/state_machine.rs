@@ -160,19 +160,16 @@ impl LedgerMachine {
     }
 
     /// Watches the newest head.
-    #[must_use]
     pub fn heads(&self) -> watch::Receiver<Head> {
         self.heads.subscribe()
     }
 
     /// Watches the number of attestations.
-    #[must_use]
     pub fn attestations(&self) -> watch::Receiver<u64> {
         self.attestations.subscribe()
     }
 
     /// Watches the cluster configuration as of the last applied entry.
-    #[must_use]
     pub fn cluster(&self) -> watch::Receiver<Arc<AppliedCluster>> {
         self.cluster.subscribe()
     }

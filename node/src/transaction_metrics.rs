@@ -28,7 +28,6 @@ pub struct StageDurations {
 
 impl StageDurations {
     /// The stages with their names, in the order in which a transaction passes them.
-    #[must_use]
     pub const fn named(&self) -> [(&'static str, &Durations); 6] {
         [
             ("admission", &self.admission),
@@ -52,7 +51,6 @@ pub struct LostRaces {
 
 impl LostRaces {
     /// The counters with their names.
-    #[must_use]
     pub const fn named(&self) -> [(&'static str, &Counter); 4] {
         [
             ("position", &self.position),
@@ -91,7 +89,6 @@ pub struct PolicyRefusalCounts {
 
 impl PolicyRefusalCounts {
     /// The counters with their names.
-    #[must_use]
     pub const fn named(&self) -> [(&'static str, &Counter); 5] {
         [
             ("retired", &self.retired),

@@ -233,7 +233,6 @@ impl Attester {
     }
 
     /// The prover's counters, and how far it is behind.
-    #[must_use]
     pub fn metrics(&self) -> AttesterMetrics {
         self.shared.metrics()
     }

@@ -38,19 +38,16 @@ impl PatternCache {
     }
 
     /// The number of patterns.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.young.digests.len() + self.old.digests.len()
     }
 
     /// Whether the cache is empty.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
     /// The memory that counts against the limit, in bytes.
-    #[must_use]
     pub const fn bytes(&self) -> usize {
         self.young.bytes + self.old.bytes
     }

@@ -27,7 +27,6 @@ pub struct Formula {
 
 impl Formula {
     /// The formula "some claim is wrong".
-    #[must_use]
     pub fn goal(&self) -> Bool {
         any(self.violations.iter().map(|(_, violation)| violation.clone()))
     }

@@ -77,7 +77,6 @@ impl Pattern {
     }
 
     /// The digest that identifies the pattern in attestations. It covers the encoder and solver versions.
-    #[must_use]
     pub fn digest(&self) -> Hash {
         let bytes = canonical_bytes(&(ENCODER_VERSION, solver_version(), self));
         Hash::from_bytes(tagged_hash(b"seriatim pattern", &[&bytes]))

@@ -126,13 +126,11 @@ impl Prover {
     }
 
     /// The patterns proved so far.
-    #[must_use]
     pub const fn cache(&self) -> &PatternCache {
         &self.cache
     }
 
     /// Counters of the solver.
-    #[must_use]
     pub const fn solver_statistics(&self) -> SolverStatistics {
         self.solver.statistics()
     }

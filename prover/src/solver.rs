@@ -93,7 +93,6 @@ impl ObligationSolver {
     }
 
     /// Counters of this solver.
-    #[must_use]
     pub const fn statistics(&self) -> SolverStatistics {
         self.statistics
     }

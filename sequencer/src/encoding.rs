@@ -163,7 +163,6 @@ impl EncodedForm for StoredMembership {
 
 impl Applied {
     /// The encoding on disk and in the label of a snapshot.
-    #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut bytes = vec![VERSION];
         write(&mut bytes, &self.last);
@@ -182,13 +181,11 @@ impl Applied {
     }
 
     /// The members at this position; `None` if they cannot be decoded.
-    #[must_use]
     pub fn members(&self) -> Option<Members> {
         Some(Members { committed: true, ..status::members(&self.stored_membership()?) })
     }
 
     /// Returns the index of the log entry that set the membership.
-    #[must_use]
     pub fn membership_index(&self) -> Option<u64> {
         self.stored_membership()?.log_id().map(|id| id.index)
     }

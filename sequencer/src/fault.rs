@@ -26,7 +26,6 @@ pub enum FatalFault {
 
 impl FatalFault {
     /// Whether the state machine's stored state is corrupt. Unlike the log, that state can be replaced.
-    #[must_use]
     pub const fn is_state_corruption(&self) -> bool {
         matches!(self, Self::Machine(fault) if fault.is_corruption())
     }
@@ -111,7 +110,6 @@ pub enum ProposeFault {
 
 impl ProposeFault {
     /// Whether the entry may still be applied. If so, propose it again only if it is idempotent.
-    #[must_use]
     pub fn may_be_applied(&self) -> bool {
         match self {
             ProposeFault::NotLeader { .. } | ProposeFault::Overloaded { .. } | ProposeFault::TooLarge { .. } => false,

@@ -129,7 +129,6 @@ impl MachineFault {
     }
 
     /// Whether the machine's stored state is corrupt.
-    #[must_use]
     pub const fn is_corruption(&self) -> bool {
         self.is_corruption
     }

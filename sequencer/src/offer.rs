@@ -30,7 +30,6 @@ pub struct StateOffer {
 
 impl StateOffer {
     /// Returns the leader that made the offer.
-    #[must_use]
     pub const fn leader(&self) -> NodeId {
         self.vote.leader_id.node_id
     }

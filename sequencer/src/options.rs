@@ -94,7 +94,6 @@ impl SequencerOptions {
     }
 
     /// The longest round trip that the timers allow for.
-    #[must_use]
     pub fn rtt_max(&self) -> Duration {
         self.election_timeout_max / 8
     }
@@ -105,7 +104,6 @@ impl SequencerOptions {
     }
 
     /// The time that a candidate has for its first round of votes, which takes two syncs and a round trip.
-    #[must_use]
     pub fn vote_time(&self) -> Duration {
         self.election_timeout_min.saturating_sub(self.election_timeout_max / 2)
     }

@@ -21,7 +21,6 @@ pub struct Backlog {
 
 impl Sequencer {
     /// The backlog of this node, if it leads.
-    #[must_use]
     pub fn backlog(&self) -> Backlog {
         let confirmed = self.raft().metrics().borrow_watched().last_quorum_acked;
         let is_confirmed =
@@ -30,7 +29,6 @@ impl Sequencer {
     }
 
     /// Returns the shortest sync duration among the latest log writes, or `None` if there are no recent writes.
-    #[must_use]
     pub fn sync_time(&self) -> Option<Duration> {
         self.log().sync_time()
     }

@@ -247,13 +247,11 @@ impl Sequencer {
     }
 
     /// The id of this node.
-    #[must_use]
     pub fn id(&self) -> NodeId {
         self.0.options.id
     }
 
     /// Returns this node's current sequencer metrics.
-    #[must_use]
     pub fn metrics(&self) -> SequencerMetrics {
         let count = |length: usize| u64::try_from(length).unwrap_or(u64::MAX);
         let taken = self.0.options.proposal_bytes_max.saturating_sub(self.0.proposal_permits.available_permits());
@@ -265,19 +263,16 @@ impl Sequencer {
     }
 
     /// The present status of the node.
-    #[must_use]
     pub fn status(&self) -> Status {
         self.0.status.borrow().clone()
     }
 
     /// Watches who leads. Unlike the status, that does not change with every entry.
-    #[must_use]
     pub fn watch_leadership(&self) -> watch::Receiver<Leadership> {
         self.0.leadership.clone()
     }
 
     /// Watches the target of each leadership transfer that this node starts or is told of. The leader tells every voter.
-    #[must_use]
     pub fn watch_transfers(&self) -> watch::Receiver<Option<NodeId>> {
         self.0.transfer_target.subscribe()
     }
@@ -287,20 +282,17 @@ impl Sequencer {
     }
 
     /// Watches the status of the node.
-    #[must_use]
     pub fn watch(&self) -> watch::Receiver<Status> {
         self.0.status.clone()
     }
 
     /// Watches the index of the last entry applied here.
-    #[must_use]
     pub fn watch_applied(&self) -> watch::Receiver<Option<u64>> {
         self.0.state_machine.watch_applied()
     }
 
     /// Watches for the first disk or state machine fault, which stops the node. The caller must then shut the node
     /// down.
-    #[must_use]
     pub fn fatal(&self) -> watch::Receiver<Option<FatalFault>> {
         self.0.fatal.watch()
     }
@@ -364,7 +356,6 @@ impl Sequencer {
     /// Whether the node in [`Status::leader`] has recently proved that it leads. A follower needs a message from the
     /// leader, and the leader needs responses from a majority. Without this check, a node that is cut off, or that was
     /// removed while offline, would keep reporting its last leader.
-    #[must_use]
     pub fn has_active_leader(&self) -> bool {
         let silence_max = self.0.options.election_timeout_max * LEADER_LOST_AFTER_TIMEOUTS;
         let status = self.0.status.borrow();
@@ -410,7 +401,6 @@ impl Sequencer {
     }
 
     /// The options that this node was started with.
-    #[must_use]
     pub fn options(&self) -> &SequencerOptions {
         &self.0.options
     }

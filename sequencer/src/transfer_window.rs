@@ -40,7 +40,6 @@ impl TransferWindow {
     }
 
     /// Whether another piece may be sent.
-    #[must_use]
     pub const fn has_room(&self) -> bool {
         self.bytes_in_flight < self.bytes_max && self.pieces_in_flight < PIECES_MAX
     }

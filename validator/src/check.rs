@@ -52,14 +52,12 @@ impl BundleVerdicts {
     }
 
     /// One bit per transaction, set if it passed.
-    #[must_use]
     pub fn bitmap(&self) -> VerdictBitmap {
         let passed: Vec<bool> = self.verdicts.iter().map(Result::is_ok).collect();
         VerdictBitmap::of(&passed)
     }
 
     /// The rejected transactions by their index in the bundle, ascending.
-    #[must_use]
     pub fn rejections(&self) -> Vec<(usize, Rejection)> {
         let indexed = self.verdicts.iter().enumerate();
         indexed.filter_map(|(index, verdict)| verdict.clone().err().map(|reason| (index, reason))).collect()

@@ -77,7 +77,6 @@ pub struct ValidateRequest {
 
 impl ValidateRequest {
     /// Encodes the message.
-    #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut bytes = BytesMut::with_capacity(REQUEST_HEADER_BYTES + self.bundle.len());
         bytes.put_u8(if self.uses_policies { VERSION_WITH_POLICIES } else { VERSION });
@@ -127,7 +126,6 @@ pub struct ValidateReply {
 
 impl ValidateReply {
     /// Encodes the message.
-    #[must_use]
     pub fn encode(&self) -> Bytes {
         encode_with_version(self)
     }
@@ -142,7 +140,6 @@ impl ValidateReply {
 
     /// Whether there is exactly one reason for each rejected transaction, and the bitmap is encoded exactly as by
     /// [`VerdictBitmap::of`].
-    #[must_use]
     pub fn is_consistent(&self) -> bool {
         let mut passed = vec![true; self.certificate.attested.verdicts.len()];
         let mut next = 0;
@@ -183,7 +180,6 @@ pub struct AnnounceReply {
 
 impl AnnounceReply {
     /// Encodes the message.
-    #[must_use]
     pub fn encode(&self) -> Bytes {
         encode_with_version(self)
     }
@@ -240,7 +236,6 @@ impl Announcement {
     }
 
     /// Encodes the message.
-    #[must_use]
     pub fn encode(&self) -> Bytes {
         encode_with_version(self)
     }
@@ -263,19 +258,16 @@ impl Announcement {
     }
 
     /// The address at which the validator listens.
-    #[must_use]
     pub fn address(&self) -> Address {
         Address::new(self.address.clone())
     }
 
     /// The validator's key.
-    #[must_use]
     pub const fn validator(&self) -> Party {
         self.validator
     }
 
     /// The time of the validator's clock. It only serves to tell newer announcements from older ones.
-    #[must_use]
     pub const fn announced_unix_ms(&self) -> u64 {
         self.announced_unix_ms
     }

@@ -405,13 +405,11 @@ impl ValidatorPool {
 
     /// Every known instance of a validator, sorted by key, then the configured addresses at which no validator is
     /// known. Standbys are listed only if they are faulty.
-    #[must_use]
     pub fn status(&self) -> Vec<ValidatorStatus> {
         self.inner.roster().status(&self.inner.options)
     }
 
     /// Returns the pool's current counters.
-    #[must_use]
     pub fn metrics(&self) -> PoolMetrics {
         self.inner.roster().metrics
     }

@@ -102,14 +102,12 @@ impl ValidatorService {
     }
 
     /// Returns the validator's current counters.
-    #[must_use]
     pub fn metrics(&self) -> ValidatorServiceMetrics {
         let permits_taken = self.shared.options.concurrent_max.saturating_sub(self.shared.permits.available_permits());
         ValidatorServiceMetrics { busy: saturating_u64(permits_taken), ..*self.shared.metrics() }
     }
 
     /// Time taken to check each bundle.
-    #[must_use]
     pub fn check_times(&self) -> Distribution {
         self.shared.check_times.distribution()
     }

@@ -31,7 +31,6 @@ impl GovernanceModel {
     }
 
     /// Whether governors were appointed.
-    #[must_use]
     pub fn has_governors(&self) -> bool {
         !self.settings.is_empty()
     }

@@ -78,25 +78,21 @@ impl LogReplay {
     }
 
     /// The signing policies.
-    #[must_use]
     pub const fn policies(&self) -> &PolicyModel {
         &self.policies
     }
 
     /// The head of the last batch.
-    #[must_use]
     pub const fn head(&self) -> Option<&Head> {
         self.head.as_ref()
     }
 
     /// Returns the number of replayed transactions.
-    #[must_use]
     pub fn size(&self) -> usize {
         self.model.records.len()
     }
 
     /// Returns the number of replayed atomic groups.
-    #[must_use]
     pub const fn group_count(&self) -> usize {
         self.group_count
     }

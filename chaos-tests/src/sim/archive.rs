@@ -74,7 +74,6 @@ impl SimArchive {
     }
 
     /// Returns the repository. Access through it is subject to the simulated storage faults.
-    #[must_use]
     pub fn repository(&self) -> Repository {
         self.repository.clone()
     }

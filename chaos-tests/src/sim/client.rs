@@ -94,7 +94,6 @@ impl SimClient {
     }
 
     /// Returns the client's network address.
-    #[must_use]
     pub fn address(&self) -> &Address {
         &self.address
     }

@@ -217,25 +217,21 @@ impl SimCluster {
     }
 
     /// The identity of the cluster's ledger.
-    #[must_use]
     pub fn identity(&self) -> LedgerIdentity {
         self.0.identity
     }
 
     /// Returns the ids of the nodes in service.
-    #[must_use]
     pub fn nodes(&self) -> Vec<NodeId> {
         lock(&self.0.in_service).iter().copied().collect()
     }
 
     /// Returns the ids of all nodes, whether or not they are in service.
-    #[must_use]
     pub fn all_nodes(&self) -> Vec<NodeId> {
         self.0.nodes.keys().copied().collect()
     }
 
     /// The public keys with which nodes sign heads.
-    #[must_use]
     pub fn node_public_keys(&self) -> Vec<Party> {
         self.0.nodes.values().map(|machine| machine.key.party()).collect()
     }
@@ -305,7 +301,6 @@ impl SimCluster {
     }
 
     /// The addresses of all nodes and validators.
-    #[must_use]
     pub fn addresses(&self) -> Vec<Address> {
         [self.node_addresses(), self.validator_addresses()].concat()
     }
@@ -353,7 +348,6 @@ impl SimCluster {
     }
 
     /// The provers in the configuration.
-    #[must_use]
     pub fn provers(&self) -> &[ProverKey] {
         &self.0.options.provers
     }
@@ -364,14 +358,12 @@ impl SimCluster {
     }
 
     /// The running replicas.
-    #[must_use]
     pub fn replicas(&self) -> Vec<(NodeId, Replica)> {
         let running = |id: NodeId| self.replica(id).map(|(_, replica)| (id, replica));
         self.nodes().into_iter().filter_map(running).collect()
     }
 
     /// Whether the ledger prunes its history.
-    #[must_use]
     pub fn prunes_history(&self) -> bool {
         self.0.options.keep_history_ms.is_some()
     }
@@ -397,14 +389,12 @@ impl SimCluster {
     }
 
     /// Returns the nodes that consider themselves the leader. There can be several.
-    #[must_use]
     pub fn leaders(&self) -> Vec<NodeId> {
         let is_leader = |replica: &Replica| replica.sequencer().status().role == RaftRole::Leader;
         self.replicas().into_iter().filter(|(_, replica)| is_leader(replica)).map(|(id, _)| id).collect()
     }
 
     /// Nodes that stopped on their own and stay down, with the reasons.
-    #[must_use]
     pub fn stopped_nodes(&self) -> BTreeMap<NodeId, String> {
         lock(&self.0.stopped_nodes).clone()
     }

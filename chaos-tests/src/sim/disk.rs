@@ -142,7 +142,6 @@ impl DiskConditions {
     }
 
     /// Whether a write or a sync has failed since the node started.
-    #[must_use]
     pub fn has_failed(&self) -> bool {
         self.is_dead() || self.state().poisoned
     }
@@ -225,20 +224,17 @@ impl SimDisk {
     }
 
     /// Returns the handle that controls the disk's faults and speed.
-    #[must_use]
     pub fn conditions(&self) -> &DiskConditions {
         self.log.conditions()
     }
 
     /// Clears transient faults and returns the storage engines for a new node process.
-    #[must_use]
     pub fn open(&self) -> (Arc<dyn LogEngine>, Arc<dyn KvStore>) {
         self.conditions().clear_transient_faults();
         (self.log.open(), self.kv.open_store())
     }
 
     /// Like [`Self::open`], but leaves it to the node to open or repair its tables.
-    #[must_use]
     pub fn mount(&self) -> (Arc<dyn LogEngine>, Arc<dyn KvVolume>) {
         self.conditions().clear_transient_faults();
         (self.log.open(), Arc::new(self.kv.clone()))
@@ -255,25 +251,21 @@ impl SimDisk {
     }
 
     /// How often [`Self::corrupt_tables`] was called.
-    #[must_use]
     pub fn table_corruptions(&self) -> u32 {
         self.kv.corruption_count()
     }
 
     /// Whether the log or the current tables are corrupt.
-    #[must_use]
     pub fn is_corrupt(&self) -> bool {
         self.has_corrupt_log() || self.kv.is_corrupt()
     }
 
     /// Whether the log is corrupt.
-    #[must_use]
     pub fn has_corrupt_log(&self) -> bool {
         self.conditions().state().log_corruption.is_some()
     }
 
     /// Whether a read has already hit corruption in the log.
-    #[must_use]
     pub fn has_hit_corrupt_log(&self) -> bool {
         self.conditions().state().log_corruption.is_some_and(|log_corruption| log_corruption.was_hit)
     }
@@ -305,7 +297,6 @@ impl SimDisk {
     }
 
     /// The index after the last durable log entry.
-    #[must_use]
     pub fn log_end(&self) -> u64 {
         self.log.end_index()
     }

@@ -176,7 +176,6 @@ impl Observations {
     }
 
     /// The number of the newest batch seen, 0 if there is none.
-    #[must_use]
     pub fn newest_batch(&self) -> u64 {
         lock(&self.batches).last_key_value().map_or(0, |(batch, _)| *batch)
     }

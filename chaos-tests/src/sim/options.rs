@@ -80,7 +80,6 @@ impl SimulationOptions {
     }
 
     /// Returns the command that reproduces this execution, except for any injected bug.
-    #[must_use]
     pub fn command(&self) -> String {
         let mut command = format!("seriatim chaos sim --seed {} --steps {}", self.seed, self.steps);
         if self.bookkeeping {

@@ -96,13 +96,11 @@ impl Provers {
     }
 
     /// Number of provers.
-    #[must_use]
     pub fn count(&self) -> usize {
         self.0.machines.len()
     }
 
     /// The provers' addresses.
-    #[must_use]
     pub fn addresses(&self) -> Vec<Address> {
         self.0.machines.iter().map(|machine| machine.address.clone()).collect()
     }

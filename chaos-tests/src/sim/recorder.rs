@@ -53,7 +53,6 @@ impl Recorder {
     }
 
     /// All calls so far.
-    #[must_use]
     pub fn operations(&self) -> Vec<Operation> {
         lock(&self.journal).operations().to_vec()
     }
@@ -143,7 +142,6 @@ impl Recorder {
     }
 
     /// Returns the submissions in which at least one transaction still has an unknown outcome.
-    #[must_use]
     pub fn unresolved_submissions(&self) -> Vec<(OperationId, Vec<Bytes>)> {
         lock(&self.journal).unresolved_submissions()
     }

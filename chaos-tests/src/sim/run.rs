@@ -136,13 +136,11 @@ impl SeedReport {
     }
 
     /// Returns the violations that were found. The list is empty if the seed passed.
-    #[must_use]
     pub fn violations(&self) -> &[PropertyViolation] {
         self.findings.violations()
     }
 
     /// The report as one line of JSON.
-    #[must_use]
     pub fn to_json(&self) -> String {
         let violations: Vec<String> = self.violations().iter().map(ToString::to_string).collect();
         let checked: BTreeMap<&str, u64> =
@@ -172,7 +170,6 @@ impl SeedReport {
     }
 
     /// Number of steps until the first violation, and of faults until then.
-    #[must_use]
     pub fn steps_and_faults_to_violation(&self) -> Option<(u128, usize)> {
         let first_violation_at = self.first_violation_at?;
         let faults = self.schedule.iter().filter(|fault| fault.started_at <= first_violation_at).count();
@@ -180,7 +177,6 @@ impl SeedReport {
     }
 
     /// Whether no check found a violation.
-    #[must_use]
     pub fn has_passed(&self) -> bool {
         self.violations().is_empty()
     }

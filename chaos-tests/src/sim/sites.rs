@@ -44,7 +44,6 @@ impl RandomSiteLinks {
     ///
     /// # Panics
     /// Never: the drawn values are within the limits.
-    #[must_use]
     pub fn topology(&self) -> Topology {
         let list = |[a, b, c]: [u64; 3], unit: &str| format!("1-2={a}{unit},1-3={b}{unit},2-3={c}{unit}");
         Topology::parse(&list(self.rtt_ms, "ms"), Some(&list(self.megabytes_per_second, "MB/s"))).expect("valid links")

@@ -187,7 +187,6 @@ impl Simulation {
     }
 
     /// Returns the virtual time since the start of the simulation.
-    #[must_use]
     pub fn now(&self) -> Duration {
         self.0.started_at.elapsed()
     }
@@ -233,7 +232,6 @@ impl Simulation {
     }
 
     /// Returns the event counts that [`Self::tally`] has recorded so far.
-    #[must_use]
     pub fn tallies(&self) -> BTreeMap<&'static str, u64> {
         lock(&self.0.tallies).clone()
     }
@@ -262,7 +260,6 @@ impl Simulation {
     }
 
     /// Virtual time of the first violation, if there is one.
-    #[must_use]
     pub fn first_violation_at(&self) -> Option<Duration> {
         self.0.first_violation_at.get().copied()
     }
@@ -274,19 +271,16 @@ impl Simulation {
     }
 
     /// Returns the reason why the complete log could not be checked, if it could not.
-    #[must_use]
     pub fn undecided_reason(&self) -> Option<String> {
         self.0.undecided_reason.get().cloned()
     }
 
     /// The findings so far.
-    #[must_use]
     pub fn findings(&self) -> CheckResults {
         lock(&self.0.findings).clone()
     }
 
     /// A hash over all events so far, and their number.
-    #[must_use]
     pub fn trace_digest(&self) -> (String, u64) {
         let trace = lock(&self.0.trace);
         let hash = trace.hasher.clone().update(trace.unhashed_text.as_bytes()).finalize();
@@ -294,7 +288,6 @@ impl Simulation {
     }
 
     /// Number of faults so far that had an effect.
-    #[must_use]
     pub fn fault_count(&self) -> u64 {
         lock(&self.0.trace).fault_count
     }

@@ -149,7 +149,6 @@ impl WorkloadMarket {
     ///
     /// # Panics
     /// Never: there is at least one party.
-    #[must_use]
     pub fn random_party(&self) -> Party {
         self.rng.pick(&self.keys).expect("there are parties").party()
     }
@@ -168,20 +167,17 @@ impl WorkloadMarket {
     }
 
     /// Returns the parties whose single position serves as a register for the linearizability check.
-    #[must_use]
     pub fn registers(&self) -> BTreeSet<Party> {
         self.registers.iter().map(SigningKey::party).collect()
     }
 
     /// A party whose holdings are worth reading: a trading party or a register.
-    #[must_use]
     pub fn random_holder(&self) -> Party {
         let register = self.rng.pick(&self.registers).map(SigningKey::party);
         if self.rng.chance(400) { register.unwrap_or_else(|| self.random_party()) } else { self.random_party() }
     }
 
     /// The transactions that create the registers and the hot position. Commit them before anything else.
-    #[must_use]
     pub fn setup_transactions(&self) -> Vec<Transaction> {
         let registers = self.registers.iter().map(|key| self.issue_to(key.party(), Quantity::new(1)));
         registers.chain([self.issue_to(self.hot_key.party(), Quantity::new(HOT_QUANTITY))]).collect()
@@ -204,7 +200,6 @@ impl WorkloadMarket {
     }
 
     /// How many transactions the last seen head covers.
-    #[must_use]
     pub fn seen_size(&self) -> Sequence {
         self.last_seen_head().map(|seen| seen.size).unwrap_or_default()
     }

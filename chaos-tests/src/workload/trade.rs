@@ -83,7 +83,6 @@ const TRADE_MIX: [TradeKind; 31] = [
 
 impl WorkloadMarket {
     /// Draws a client's next submission, or several submissions that race each other.
-    #[must_use]
     pub fn draw(&self) -> Vec<Vec<Transaction>> {
         self.draw_from(&TRADE_MIX)
     }

@@ -77,7 +77,6 @@ impl RepositoryFault {
     }
 
     /// Whether the storage has run out of space or quota.
-    #[must_use]
     pub fn is_full(&self) -> bool {
         matches!(self, Self::StoreFailed(text) if indicates_full_storage(text))
     }

@@ -73,7 +73,6 @@ impl Repository {
     }
 
     /// The directory of a local repository; `None` for object storage.
-    #[must_use]
     pub fn directory(&self) -> Option<&Path> {
         self.directory.as_deref()
     }

@@ -73,7 +73,6 @@ impl StorageSettings {
     }
 
     /// The variables by name.
-    #[must_use]
     pub const fn variables(&self) -> &BTreeMap<String, String> {
         &self.0
     }

@@ -98,7 +98,6 @@ impl WriterClaim {
     }
 
     /// A handle that changes the repository only while this claim is the highest.
-    #[must_use]
     pub fn repository(&self) -> Repository {
         self.repository.clone()
     }

@@ -123,7 +123,6 @@ impl Meter {
     }
 
     /// The latency of settlements so far.
-    #[must_use]
     pub fn settlement_latency(&self) -> Latency {
         percentiles(&self.lock().total.settlement_latency)
     }
@@ -186,7 +185,6 @@ impl Meter {
     }
 
     /// The metrics of each second.
-    #[must_use]
     pub fn timeline(&self) -> Vec<SecondMetrics> {
         self.lock().per_second.iter().map(Counts::metrics).collect()
     }

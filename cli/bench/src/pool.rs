@@ -50,7 +50,6 @@ impl<W> WorkerPool<W> {
     }
 
     /// Whether arrivals are waiting.
-    #[must_use]
     pub fn has_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }

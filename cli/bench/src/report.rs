@@ -217,7 +217,6 @@ pub struct Report {
 
 impl Report {
     /// Whether the run passed: all outcomes are known, no problem was reported, and the audit passed or was skipped.
-    #[must_use]
     pub fn has_passed(&self) -> bool {
         let audit_passed =
             self.audit_skipped || (self.lost == 0 && self.locked == 0 && self.heads_agree && self.conserved);
@@ -228,7 +227,6 @@ impl Report {
     ///
     /// # Panics
     /// Does not panic, because every field can be serialised as JSON.
-    #[must_use]
     pub fn to_json(&self) -> String {
         serde_json::to_string_pretty(self).expect("numbers, texts and maps of them are JSON")
     }

@@ -162,7 +162,6 @@ impl Market {
     }
 
     /// The trading parties, pair by pair.
-    #[must_use]
     pub fn parties(&self) -> Vec<Party> {
         self.pairs.iter().flat_map(|pair| &pair.sides).map(|side| side.key.party()).collect()
     }

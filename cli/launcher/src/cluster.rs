@@ -151,14 +151,12 @@ impl LocalCluster {
     }
 
     /// The addresses of the nodes, and the TLS identity for connections to them.
-    #[must_use]
     pub fn access(&self) -> Access {
         let tls = self.certificates.as_ref().map(|certificates| certificates.identity.clone());
         Access { addresses: self.endpoints(), tls }
     }
 
     /// The TLS flags for operators' commands, and those for clients.
-    #[must_use]
     pub fn tls_flags(&self) -> Option<(String, String)> {
         let certificates = self.certificates.as_ref()?;
         let trust_only = Files { own: None, ..certificates.operator.files.clone() };
@@ -169,7 +167,6 @@ impl LocalCluster {
     }
 
     /// The gRPC addresses of the nodes, in node id order.
-    #[must_use]
     pub fn endpoints(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.address.clone()).collect()
     }
@@ -180,43 +177,36 @@ impl LocalCluster {
     }
 
     /// The HTTP addresses of the nodes, in node id order.
-    #[must_use]
     pub fn http_endpoints(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.http_address.clone()).collect()
     }
 
     /// The gRPC addresses of the validators.
-    #[must_use]
     pub fn validator_endpoints(&self) -> Vec<String> {
         self.validators.iter().map(|validator| validator.address.clone()).collect()
     }
 
     /// The HTTP addresses of the validators.
-    #[must_use]
     pub fn validator_http_endpoints(&self) -> Vec<String> {
         self.validators.iter().map(|validator| validator.http_address.clone()).collect()
     }
 
     /// The HTTP addresses of the provers.
-    #[must_use]
     pub fn prover_endpoints(&self) -> Vec<String> {
         self.provers.iter().map(|prover| prover.http_address.clone()).collect()
     }
 
     /// The provers' public keys.
-    #[must_use]
     pub fn prover_keys(&self) -> &[Party] {
         &self.prover_keys
     }
 
     /// The directory with data and logs.
-    #[must_use]
     pub fn directory(&self) -> &Path {
         &self.directory
     }
 
     /// The running processes, with the data directories of nodes and provers.
-    #[must_use]
     pub fn monitored_processes(&self) -> Vec<MonitoredProcess> {
         let monitored = |role: &'static str, process: &LocalProcess, data: Option<PathBuf>| {
             let pid = process.child.as_ref()?.id();

@@ -16,6 +16,7 @@
 //! 3. A claim that cannot be decided (about an output from before the snapshot, say) is inconclusive, never accepted.
 //!
 //! Deliberately absent: solvers, I/O, clocks, threads.
+#![warn(clippy::missing_errors_doc)]
 #![deny(clippy::arithmetic_side_effects, clippy::indexing_slicing, clippy::float_arithmetic)]
 
 mod hashing;

@@ -68,13 +68,11 @@ pub enum Fault {
 
 impl Fault {
     /// Whether a later attempt may succeed without a change of configuration.
-    #[must_use]
     pub const fn is_transient(&self) -> bool {
         matches!(self, Self::Module(_) | Self::NoToken(_) | Self::Unresponsive | Self::Device(_))
     }
 
     /// Whether the token has rejected the PIN, now or earlier.
-    #[must_use]
     pub const fn is_rejected_pin(&self) -> bool {
         matches!(self, Self::WrongPin | Self::WrongPinEarlier(_) | Self::PinLocked)
     }

@@ -91,7 +91,6 @@ impl TokenKey {
     }
 
     /// The public key.
-    #[must_use]
     pub fn public_key(&self) -> PublicKey {
         self.0.public
     }
@@ -114,7 +113,6 @@ impl TokenKey {
 
     /// Returns the error from the key's last use or health check, if any. Also starts the next health check, so call
     /// this method regularly, inside a Tokio runtime. A health check logs in only to retry after a failed signature.
-    #[must_use]
     pub fn fault(&self) -> Option<Fault> {
         let mut health = lock(&self.0.health);
         if health.next_check.is_none_or(|due| due <= Instant::now()) {

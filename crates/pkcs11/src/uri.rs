@@ -55,7 +55,6 @@ impl Uri {
     }
 
     /// Returns the token's name for messages to operators. The name does not identify a key.
-    #[must_use]
     pub fn token_name(&self) -> String {
         let name = ["token", "serial", "slot-id"].iter().find_map(|attribute| self.path.get(attribute));
         name.map_or_else(

@@ -7,6 +7,8 @@
 //!
 //! This crate deliberately contains no storage, Raft or error-handling logic.
 
+#![warn(clippy::missing_errors_doc)]
+
 pub mod wire;
 pub mod problem;
 pub mod convert;

@@ -26,7 +26,6 @@ impl SiteLinks {
     }
 
     /// The sites that the links connect.
-    #[must_use]
     pub const fn topology(&self) -> &Topology {
         &self.topology
     }

@@ -26,7 +26,6 @@ pub struct Topology {
 
 impl Topology {
     /// Whether traffic has to pass through relays.
-    #[must_use]
     pub const fn is_emulated(&self) -> bool {
         self.rtt.is_some() || self.bandwidth.is_some()
     }
@@ -40,7 +39,6 @@ impl Topology {
     }
 
     /// The longest round trip in milliseconds, if any is emulated.
-    #[must_use]
     pub fn rtt_max_ms(&self) -> Option<u128> {
         let rtt = self.rtt.as_ref()?;
         rtt.pairs.values().chain(&rtt.default).max().map(Duration::as_millis)

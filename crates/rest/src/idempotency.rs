@@ -123,7 +123,6 @@ impl IdempotencyKeys {
 
 impl KeyUse {
     /// Returns the cached response to the first request with this key, if any, marked as replayed.
-    #[must_use]
     pub fn cached_response(&self) -> Option<Response> {
         self.first_use
             .response

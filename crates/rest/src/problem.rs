@@ -112,13 +112,11 @@ impl ProblemDetails {
     }
 
     /// Whether the request may have had an effect.
-    #[must_use]
     pub fn has_unknown_effect(&self) -> bool {
         self.effect == effect_name(Effect::Unknown)
     }
 
     /// Whether a retry may have a different result.
-    #[must_use]
     pub fn is_transient(&self) -> bool {
         self.retry != retry_name(Retry::Never) || self.has_unknown_effect()
     }

@@ -8,6 +8,8 @@
 //!
 //! Deliberately absent: timers. Async code uses `tokio::time`, which the simulator pauses and steps.
 
+#![warn(clippy::missing_errors_doc)]
+
 pub mod clock;
 pub mod compute;
 pub mod entropy;

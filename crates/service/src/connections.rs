@@ -140,7 +140,6 @@ pub struct Caller {
 
 impl Caller {
     /// The bytes that have arrived on the connection so far, including those of incomplete messages. The count wraps around.
-    #[must_use]
     pub fn received_bytes(&self) -> usize {
         self.received_bytes.load(Ordering::Relaxed)
     }

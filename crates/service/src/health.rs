@@ -49,7 +49,6 @@ impl HealthMonitor {
     }
 
     /// The current conditions: those of the process, then those of its role.
-    #[must_use]
     pub fn report(&self) -> HealthReport {
         let mut report = self.process.report();
         (self.role_checks)(&mut report);

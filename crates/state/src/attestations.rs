@@ -109,7 +109,6 @@ pub struct ProverProgress {
 impl ProverProgress {
     /// The stored alarm, or else an alarm for an inconclusive verdict. The latter is derived, so it does not depend on the
     /// protocol version under which the verdict was recorded.
-    #[must_use]
     pub fn reported_alarm(&self) -> Option<Alarm> {
         self.alarm.clone().or_else(|| {
             let batch = self.first_unproved().filter(|_| self.inconclusive > 0)?;
@@ -121,7 +120,6 @@ impl ProverProgress {
 
     /// The first batch that the prover attested without proving it. If that was its very first batch, the number is derived from
     /// the counts, and refutations whose alarm was cleared can make it too high.
-    #[must_use]
     pub fn first_unproved(&self) -> Option<u64> {
         (self.proved_batch < self.last_batch).then(|| match (self.proved_batch, &self.alarm) {
             (0, Some(alarm)) => self.first_batch_upper_bound().min(alarm.batch),
@@ -498,7 +496,6 @@ impl LedgerState {
     }
 
     /// The progress of the provers.
-    #[must_use]
     pub fn proof_status(&self) -> ProofProgress {
         let core = &self.read().core;
         let set = &core.configuration.provers;

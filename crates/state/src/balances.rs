@@ -36,7 +36,6 @@ impl BalanceScan {
     }
 
     /// Returns the balances accumulated so far.
-    #[must_use]
     pub const fn sums(&self) -> &AssetBalances {
         &self.sums
     }

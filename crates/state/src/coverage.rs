@@ -58,7 +58,6 @@ pub struct ArchiveConfirmation {
 
 impl ArchiveConfirmation {
     /// The bytes of the log entry.
-    #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut bytes = ENTRY_PREFIX.to_vec();
         append_canonical_bytes(&mut bytes, self);
@@ -149,7 +148,6 @@ impl CoreRow {
 
 impl LedgerState {
     /// Which batches are proved and archived.
-    #[must_use]
     pub fn coverage(&self) -> Coverage {
         let core = &self.read().core;
         let CoverageRow { proved_by, proved, .. } = core.coverage.clone().unwrap_or_default();
@@ -172,14 +170,12 @@ impl LedgerState {
     }
 
     /// The number of unarchived batches that are retained beyond the retention period.
-    #[must_use]
     pub fn batches_held_for_archive(&self) -> u64 {
         let core = &self.read().core;
         core.first_unarchived_retained().map_or(0, |first| core.history.beginning().batch.saturating_sub(first))
     }
 
     /// The oldest retained batch that is waiting for the archive.
-    #[must_use]
     pub fn oldest_unarchived(&self) -> Option<u64> {
         let core = &self.read().core;
         core.first_unarchived_retained().filter(|batch| *batch <= core.commitments.head().batch)

@@ -227,19 +227,16 @@ impl CoreRow {
 
 impl LedgerState {
     /// The first batch whose record and attestations are retained. It is never after [`Self::earliest_batch`].
-    #[must_use]
     pub fn earliest_evidence_batch(&self) -> u64 {
         self.read().core.evidence_boundary().batch
     }
 
     /// Whether the operator or the governors have allowed pruning of unattested batches.
-    #[must_use]
     pub fn prunes_unattested(&self) -> bool {
         self.read().core.prunes_unattested
     }
 
     /// The number of unattested batches that are retained beyond the retention period.
-    #[must_use]
     pub fn batches_held_for_provers(&self) -> u64 {
         let core = &self.read().core;
         if core.waits_for_provers() {
@@ -250,7 +247,6 @@ impl LedgerState {
     }
 
     /// The oldest retained batch that is waiting for proofs.
-    #[must_use]
     pub fn oldest_unattested(&self) -> Option<u64> {
         let core = &self.read().core;
         Some(core.first_batch_needing_proof(core.first_unattested_retained()))

@@ -109,13 +109,11 @@ impl StateExport {
     }
 
     /// Returns the caller's opaque position of the last log entry included in the export.
-    #[must_use]
     pub fn position(&self) -> Option<Bytes> {
         self.core.position.clone().map(Bytes::from)
     }
 
     /// Returns the ledger head of the exported state.
-    #[must_use]
     pub const fn head(&self) -> Head {
         *self.core.commitments.head()
     }
@@ -144,7 +142,6 @@ impl StateExport {
     }
 
     /// Returns the hash of every part, or `None` until [`Self::advance`] has finished hashing.
-    #[must_use]
     pub fn hashes(&self) -> Option<StateHashes> {
         StatePart::ALL.into_iter().map(|part| Some((part, part_hash(part, &self.chunks(part)?)))).collect()
     }

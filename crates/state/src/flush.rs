@@ -27,7 +27,6 @@ const PAUSE_DURATION_MAX: Duration = Duration::from_millis(50);
 
 impl LedgerState {
     /// Fill level of the overlay, in percent of the size at which a flush is due.
-    #[must_use]
     pub fn fill_percent(&self) -> usize {
         let entries = self.read().current.entries;
         self.memory_percent().max(percent(entries, self.flush_size.entries))
@@ -35,7 +34,6 @@ impl LedgerState {
 
     /// Returns the overlay's fill level in percent of its row and byte limits. Unlike [`Self::fill_percent`], this
     /// ignores the number of log entries.
-    #[must_use]
     pub fn memory_percent(&self) -> usize {
         let memory = self.read();
         let FlushSize { rows, bytes, .. } = self.flush_size;
@@ -43,7 +41,6 @@ impl LedgerState {
     }
 
     /// The size of the overlay, and the duration of flushes.
-    #[must_use]
     pub fn overlay_metrics(&self) -> OverlayMetrics {
         let memory_percent = self.memory_percent();
         let memory = self.read();

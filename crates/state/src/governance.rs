@@ -227,19 +227,16 @@ impl LedgerState {
     }
 
     /// The settings that the governors have signed last; `None` on a ledger without governors.
-    #[must_use]
     pub fn governed_settings(&self) -> Option<GovernedSettings> {
         self.read().core.governance.as_ref().map(|governance| governance.settings.clone())
     }
 
     /// Whether the ledger is private, so that each party can read only its own data.
-    #[must_use]
     pub fn is_private(&self) -> bool {
         self.read().core.is_private
     }
 
     /// Whether the ledger was restored, and applies no transaction until its governors have approved that.
-    #[must_use]
     pub fn awaits_governors(&self) -> bool {
         self.read().core.awaits_governors()
     }

@@ -35,7 +35,6 @@ pub struct HoldingsCursor(pub(super) OwnerKey);
 
 impl HoldingsCursor {
     /// The encoding used on the wire.
-    #[must_use]
     pub const fn as_bytes(&self) -> &[u8] {
         self.0.as_bytes()
     }
@@ -82,13 +81,11 @@ impl LedgerState {
     }
 
     /// Returns the first retained batch. Earlier batches were pruned.
-    #[must_use]
     pub fn earliest_batch(&self) -> u64 {
         self.read().core.history.beginning().batch
     }
 
     /// Returns the log time by which all pruned transactions had expired, or zero if nothing was pruned.
-    #[must_use]
     pub fn pruned_until(&self) -> LogTime {
         self.read().core.history.beginning().expired_by
     }

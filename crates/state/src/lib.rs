@@ -204,7 +204,6 @@ pub enum StateFault {
 
 impl StateFault {
     /// Whether the tables are corrupt, so that a repair would help.
-    #[must_use]
     pub fn is_corruption(&self) -> bool {
         if let Self::View(ViewFault(source)) = self {
             return source.downcast_ref().is_some_and(Self::is_corruption);
@@ -535,7 +534,6 @@ impl LedgerState {
     }
 
     /// Returns the memory used by the history filter, in bytes, and the percentage of the filter that is built.
-    #[must_use]
     pub fn filter_size(&self) -> (usize, usize) {
         let filter = Arc::clone(&self.read().stored_ids);
         filter.size()
@@ -551,62 +549,52 @@ impl LedgerState {
     }
 
     /// The newest protocol version that this binary supports. [`Self::configuration`] has the active version.
-    #[must_use]
     pub const fn protocol_newest(&self) -> Protocol {
         self.protocol_newest
     }
 
     /// The newest head.
-    #[must_use]
     pub fn head(&self) -> Head {
         *self.read().core.commitments.head()
     }
 
     /// The active replicated configuration.
-    #[must_use]
     pub fn configuration(&self) -> Configuration {
         self.read().core.configuration.clone()
     }
 
     /// The active protocol version.
-    #[must_use]
     pub fn protocol(&self) -> Protocol {
         self.read().core.configuration.protocol
     }
 
     /// The cluster and the group of this ledger.
-    #[must_use]
     pub const fn identity(&self) -> LedgerIdentity {
         self.identity
     }
 
     /// The active limits.
-    #[must_use]
     pub const fn limits(&self) -> &Limits {
         &self.limits
     }
 
     /// Returns the number of unspent outputs.
-    #[must_use]
     pub fn unspent_count(&self) -> u64 {
         self.read().core.unspent_count
     }
 
     /// Returns the opaque log position that the caller supplied with the last applied entry.
-    #[must_use]
     pub fn position(&self) -> Option<Bytes> {
         self.read().core.position.clone().map(Bytes::from)
     }
 
     /// Reads [`Self::position`] and [`Self::head`] atomically.
-    #[must_use]
     pub fn position_and_head(&self) -> (Option<Bytes>, Head) {
         let core = &self.read().core;
         (core.position.clone().map(Bytes::from), *core.commitments.head())
     }
 
     /// Returns the opaque log position of the last entry whose effects are synced to disk.
-    #[must_use]
     pub fn durable_position(&self) -> Option<Bytes> {
         lock(&self.durable).position.clone()
     }

@@ -301,13 +301,11 @@ impl LedgerState {
     }
 
     /// The totals over all policies, from memory.
-    #[must_use]
     pub fn policy_summary(&self) -> PolicySummary {
         self.read().core.policies.unwrap_or_default()
     }
 
     /// The summary for a comparison with another replica; `None` before protocol 11.
-    #[must_use]
     pub fn policy_checkpoint(&self) -> Option<PolicyCheckpoint> {
         let core = &self.read().core;
         let head = core.commitments.head();

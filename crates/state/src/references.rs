@@ -41,14 +41,12 @@ impl Claim {
 impl LedgerState {
     /// Returns how long references are retained, in milliseconds of log time, or `None` for ever. Before protocol 7,
     /// this is the history retention period.
-    #[must_use]
     pub fn keep_references_ms(&self) -> Option<u64> {
         let core = &self.read().core;
         core.references.as_ref().map_or(core.configuration.keep_history_ms, |references| references.keep_ms())
     }
 
     /// Returns the current head, and which references have been pruned as of that head.
-    #[must_use]
     pub fn pruned_references(&self) -> (Head, Option<ForgottenReferences>) {
         self.read().core.pruned_references()
     }

@@ -34,7 +34,6 @@ impl Incarnation {
     }
 
     /// The bytes on the wire.
-    #[must_use]
     pub const fn as_bytes(&self) -> &[u8; 16] {
         &self.0
     }
@@ -135,7 +134,6 @@ pub struct RegistryUpdate {
 
 impl RegistryUpdate {
     /// The bytes of the log entry.
-    #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut bytes = ENTRY_PREFIX.to_vec();
         append_canonical_bytes(&mut bytes, self);
@@ -169,7 +167,6 @@ impl Registry {
 
 impl LedgerState {
     /// The registry; `None` before protocol 6, and until a leader has made it.
-    #[must_use]
     pub fn registry(&self) -> Option<Registry> {
         self.read().core.registry.clone()
     }

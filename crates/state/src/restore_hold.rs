@@ -68,7 +68,6 @@ pub enum HoldUpdate {
 
 impl HoldUpdate {
     /// The bytes of the log entry.
-    #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut bytes = ENTRY_PREFIX.to_vec();
         append_canonical_bytes(&mut bytes, self);
@@ -101,7 +100,6 @@ impl CoreRow {
 
 impl LedgerState {
     /// The hold, while the cluster is closed or a party is blocked.
-    #[must_use]
     pub fn restore_hold(&self) -> Option<Arc<RestoreHold>> {
         self.read().core.hold.as_ref().filter(|hold| hold.is_closed || !hold.blocked.is_empty()).cloned()
     }

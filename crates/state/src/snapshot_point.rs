@@ -49,7 +49,6 @@ impl LedgerState {
     }
 
     /// Returns whether a state export is waiting for the next flush.
-    #[must_use]
     pub fn has_pending_export(&self) -> bool {
         self.read().frozen.is_some()
     }
@@ -61,7 +60,6 @@ impl LedgerState {
     }
 
     /// Returns the retained state exports, oldest first.
-    #[must_use]
     pub fn exports(&self) -> Vec<Arc<StateExport>> {
         lock(&self.exports).iter().cloned().collect()
     }

@@ -135,7 +135,6 @@ pub enum StorageFault {
 
 impl StorageFault {
     /// Whether the call had no effect and may succeed later without a restart.
-    #[must_use]
     pub fn retry_is_safe(&self) -> bool {
         matches!(self, Self::SnapshotMismatch { .. } | Self::Locked { .. })
     }
@@ -153,13 +152,11 @@ impl StorageFault {
     }
 
     /// Whether stored data is corrupt.
-    #[must_use]
     pub const fn is_corruption(&self) -> bool {
         matches!(self, Self::Corruption { .. } | Self::MissingEntry { .. })
     }
 
     /// The cause without the general advice, for callers that know the remedy.
-    #[must_use]
     pub fn cause(&self) -> String {
         if let Self::Corruption { location, subject, detail } = self {
             return format!("{subject} is corrupt ({}): {detail}", location.display());

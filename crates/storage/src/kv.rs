@@ -124,7 +124,6 @@ pub trait KvStore: Send + Sync + Debug + 'static {
 }
 
 /// The storage location of a [`KvStore`]. A volume can replace a store that is too corrupt to open. All calls block.
-#[expect(clippy::missing_errors_doc, reason = "all methods fail by faults of the disk")]
 pub trait KvVolume: Send + Sync + Debug + 'static {
     /// Opens the store, and deletes a staged store that was never promoted.
     fn open(&self) -> Result<Arc<dyn KvStore>, StorageFault>;
@@ -159,7 +158,6 @@ pub enum DetachedContent<'a> {
 
 /// A set of tables that is modified independently of the store that created it. Unless installed, the tables are
 /// deleted when dropped or after a crash.
-#[expect(clippy::missing_errors_doc, reason = "all methods fail by faults of the disk")]
 pub trait DetachedTables: Send + Sync + Debug {
     /// Reads up to `limit` rows in key order, like [`KvStore::scan`].
     fn scan(&self, table: Table, prefix: &[u8], from: &[u8], limit: usize)

@@ -162,13 +162,11 @@ impl LogBatch {
     }
 
     /// The operations in order.
-    #[must_use]
     pub fn ops(&self) -> &[LogOp] {
         &self.ops
     }
 
     /// Returns the total size of the batch's records and metadata values, in bytes.
-    #[must_use]
     pub fn payload_bytes(&self) -> usize {
         let payload = |op: &LogOp| match op {
             LogOp::Put { record, .. } => record.len(),

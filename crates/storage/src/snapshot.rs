@@ -107,19 +107,16 @@ impl FileEntry {
     }
 
     /// File name, without any directory.
-    #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
     /// Length in bytes.
-    #[must_use]
     pub fn length(&self) -> u64 {
         self.length
     }
 
     /// BLAKE3 of the content.
-    #[must_use]
     pub fn hash(&self) -> Hash {
         self.hash
     }
@@ -135,13 +132,11 @@ impl Manifest {
     }
 
     /// The opaque label given by the creator.
-    #[must_use]
     pub fn label(&self) -> &Bytes {
         &self.label
     }
 
     /// The files, sorted by name.
-    #[must_use]
     pub fn files(&self) -> &[FileEntry] {
         &self.files
     }
@@ -154,19 +149,16 @@ impl Manifest {
     }
 
     /// Total length of all files, in bytes.
-    #[must_use]
     pub fn total_bytes(&self) -> u64 {
         self.files.iter().map(FileEntry::length).fold(0, u64::saturating_add)
     }
 
     /// BLAKE3 of the encoding, which identifies the snapshot's content.
-    #[must_use]
     pub fn digest(&self) -> Hash {
         blake3::hash(&self.encode())
     }
 
     /// The canonical form: lines of text, so that an operator can check a snapshot with `b3sum`.
-    #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut text = format!("{HEADER}\nlabel {}\n", hex::encode(&self.label));
         for FileEntry { name, length, hash } in &self.files {

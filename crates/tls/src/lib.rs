@@ -15,6 +15,8 @@
 //! Deliberately absent: which role may call what (crate `node`), revocation lists (short-lived certificates and a new
 //! CA replace them), and anything about the ledger.
 
+#![warn(clippy::missing_errors_doc)]
+
 mod role;
 mod fault;
 mod files;

@@ -129,7 +129,6 @@ struct ExecutionOptions {
 
 impl ReviewedFile {
     /// Returns how the file's columns are interpreted, or `None` for ISO 20022.
-    #[must_use]
     pub const fn reading(&self) -> Option<&ReadingReport> {
         self.review.reading()
     }
@@ -222,7 +221,6 @@ impl Files {
     }
 
     /// Returns the column mappings that are saved in the data directory.
-    #[must_use]
     pub const fn mappings(&self) -> &Arc<Mappings> {
         &self.mappings
     }

@@ -159,7 +159,6 @@ impl FileQuestion {
     }
 
     /// Describes the ambiguity, without listing the interpretations.
-    #[must_use]
     pub fn summary(&self) -> String {
         if let Some(description) = &self.description {
             return description.clone();

@@ -10,7 +10,6 @@ use crate::review::{FileItems, FileReview};
 
 impl FileReview {
     /// Returns the response file's media type, including the charset for CSV.
-    #[must_use]
     pub fn media_type(&self) -> String {
         match self.layout {
             Some(_) => format!("text/csv; charset={}", self.form.charset()),
@@ -19,7 +18,6 @@ impl FileReview {
     }
 
     /// Returns the response file's extension, without the dot.
-    #[must_use]
     pub const fn extension(&self) -> &'static str {
         if self.layout.is_some() { "csv" } else { "xml" }
     }

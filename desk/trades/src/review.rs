@@ -93,13 +93,11 @@ impl Workbook {
 
 impl FileReview {
     /// Returns the report of how the file's columns or elements are interpreted.
-    #[must_use]
     pub const fn reading(&self) -> Option<&ReadingReport> {
         self.reading.as_ref()
     }
 
     /// Returns the number of lines that [`Self::read`] yields, which excludes titles, empty rows and totals.
-    #[must_use]
     pub const fn lines(&self) -> u64 {
         self.lines
     }

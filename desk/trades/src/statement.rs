@@ -135,7 +135,6 @@ pub struct WrittenMovement {
 impl WrittenStatement {
     /// Writes the statement as one CSV table. Each asset has an `opening` row, its movements and a `closing` row. The
     /// `remark` and `head` rows come last.
-    #[must_use]
     pub fn csv(&self) -> String {
         let mut table = CsvWriter::new(&HEADINGS);
         let Ok(()) = self.for_each_row(|row| {

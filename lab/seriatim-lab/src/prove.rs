@@ -206,7 +206,6 @@ pub struct ProveReport {
 
 impl ProveReport {
     /// Returns whether every valid batch was proved and the injected double spend was refuted.
-    #[must_use]
     pub fn passed(&self) -> bool {
         let block =
             self.block.as_ref().is_none_or(|block| block.proved && block.planted_refuted && block.planted_named);
@@ -217,7 +216,6 @@ impl ProveReport {
     ///
     /// # Panics
     /// Never: JSON can represent every field.
-    #[must_use]
     pub fn to_json(&self) -> String {
         serde_json::to_string_pretty(self).expect("numbers, texts and lists of them are JSON")
     }

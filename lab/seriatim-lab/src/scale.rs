@@ -110,13 +110,11 @@ impl ScaleReport {
     }
 
     /// Returns the report of the capacity run, or `None` if that run has not finished.
-    #[must_use]
     pub fn capacity_report(&self) -> Option<&Report> {
         self.points.iter().find(|point| point.sweep == Sweep::Capacity).map(|point| &point.report)
     }
 
     /// Returns whether every run passed.
-    #[must_use]
     pub fn passed(&self) -> bool {
         self.points.iter().all(|point| point.report.has_passed())
     }

@@ -12,7 +12,6 @@ use crate::restore_guard::RestoreObstacle;
 
 impl Api {
     /// The source of the node's readiness probe, health metrics and health log.
-    #[must_use]
     pub fn health_monitor(&self) -> HealthMonitor {
         let api = self.clone();
         HealthMonitor::new(self.process_health().clone(), move |report| {
@@ -31,7 +30,6 @@ impl Api {
     }
 
     /// The most important reason why the node is not ready, or [`Health::Ready`].
-    #[must_use]
     pub fn health(&self) -> Health {
         match (self.cluster_state(), self.fault_report().blocking_conditions().next()) {
             (state @ (Health::Repairing | Health::Stopping | Health::Stopped(_)), _) | (state, None) => state,

@@ -272,7 +272,6 @@ impl Api {
     }
 
     /// The cluster's incarnation; `None` before protocol 6, and while the node is starting.
-    #[must_use]
     pub fn incarnation(&self) -> Option<Incarnation> {
         self.replica().ok()?.peers().incarnation()
     }

@@ -245,7 +245,6 @@ pub enum BackupFault {
 
 impl BackupFault {
     /// Returns the stable error name for machine-readable output.
-    #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {
             Self::Repository { name, .. } => name,

@@ -86,37 +86,31 @@ impl BackupManifest {
     }
 
     /// The ledger's name.
-    #[must_use]
     pub fn cluster(&self) -> &str {
         &self.cluster
     }
 
     /// Where and when the backup was taken.
-    #[must_use]
     pub const fn origin(&self) -> &BackupOrigin {
         &self.origin
     }
 
     /// The newest head in the backup.
-    #[must_use]
     pub const fn head(&self) -> &Head {
         &self.head
     }
 
     /// The last log entry that the backup reflects, and the members at that point.
-    #[must_use]
     pub const fn position(&self) -> &Applied {
         &self.position
     }
 
     /// The snapshot's files.
-    #[must_use]
     pub const fn snapshot(&self) -> &Manifest {
         &self.snapshot
     }
 
     /// The content of the manifest file.
-    #[must_use]
     pub fn to_json(&self) -> Value {
         let EntryId { term, node, index } = self.position.last;
         let file = |file: &FileEntry| json!({ "name": file.name(), "bytes": file.length(), "blake3": file.hash().to_hex().as_str() });

@@ -46,7 +46,6 @@ pub struct LostChanges {
 
 impl LostChanges {
     /// Returns a warning for the operator if the search for lost changes was incomplete.
-    #[must_use]
     pub fn warning(&self) -> Option<String> {
         self.first_unreadable_batch.map(|batch| {
             format!("the repository is unreadable at batch {batch}, so policy changes may be missing: ask the parties for their party files")

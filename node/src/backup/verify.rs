@@ -26,7 +26,6 @@ const SCRATCH_DIRECTORY: &str = "verify.partial";
 const SCRATCH_OWNER: &[u8] = b"verification of a backup";
 
 /// A source of backup content, which need not be a plain directory.
-#[expect(clippy::missing_errors_doc, reason = "all methods fail if the source is unreadable or corrupt")]
 pub trait BackupSource: std::fmt::Debug + Send + Sync {
     /// Returns the next bytes of a snapshot file, or nothing at the end of the file. Files are read sequentially.
     fn read_piece(&self, file: &FileEntry, offset: u64) -> Result<Vec<u8>, BackupFault>;
@@ -122,7 +121,6 @@ impl Backup {
     }
 
     /// The backup's manifest.
-    #[must_use]
     pub const fn manifest(&self) -> &BackupManifest {
         &self.manifest
     }

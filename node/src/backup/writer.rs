@@ -109,7 +109,6 @@ impl BackupWriter {
     }
 
     /// Returns the sending node's id and role, and the backup's head. `None` until the first part arrives.
-    #[must_use]
     pub fn source(&self) -> Option<(u64, &str, &Head)> {
         self.transfer.as_ref().map(|transfer| (transfer.node, transfer.role.as_str(), &transfer.head))
     }

@@ -78,7 +78,6 @@ fn encode<T: BorshSerialize>(message: &T, content_bytes: usize) -> Bytes {
 
 impl ForwardRequest {
     /// Encodes the request for sending to another node.
-    #[must_use]
     pub fn encode(&self) -> Bytes {
         let content_bytes = match self {
             Self::Bundle(certified) => certified.bundle.len(),

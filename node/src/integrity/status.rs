@@ -9,14 +9,12 @@ use super::record::DiskHistory;
 
 impl Integrity {
     /// Whether there is unresolved corruption in the tables or the log.
-    #[must_use]
     pub fn has_findings(&self) -> bool {
         let record = &self.state().record;
         record.tables_finding.is_some() || record.log_finding.is_some()
     }
 
     /// The findings, and the progress of scrubbing.
-    #[must_use]
     pub fn status(&self) -> wire::IntegrityStatus {
         let state = self.state();
         let (record, scrub) = (&state.record, &state.scrub);
@@ -49,7 +47,6 @@ impl Integrity {
     }
 
     /// What the repair is doing, or what it waits for.
-    #[must_use]
     pub fn repair_activity(&self) -> Option<String> {
         let state = self.state();
         state.record.tables_finding.as_ref()?;
@@ -69,7 +66,6 @@ impl Integrity {
     }
 
     /// The warning that remains after corruption is resolved.
-    #[must_use]
     pub fn suspect_disk_warning(&self) -> Option<String> {
         let DiskHistory { incidents, last_finding, repairs, .. } = self.state().record.history.clone();
         (incidents > 0 && !self.has_findings()).then(|| {

@@ -77,7 +77,6 @@ impl Replica {
     }
 
     /// Whether this node has learned that it was removed from the cluster.
-    #[must_use]
     pub fn is_removed(&self) -> bool {
         self.peers().exclusion() == Some(Exclusion::Removed)
     }

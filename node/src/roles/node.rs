@@ -124,19 +124,16 @@ impl RunningNode {
     }
 
     /// The node's addresses and public key.
-    #[must_use]
     pub const fn ready(&self) -> &Ready {
         &self.host.ready
     }
 
     /// The replica that this node runs.
-    #[must_use]
     pub const fn replica(&self) -> &Replica {
         &self.replica
     }
 
     /// The interface behind the node's servers.
-    #[must_use]
     pub const fn api(&self) -> &Api {
         &self.run.api
     }

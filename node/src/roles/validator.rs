@@ -87,13 +87,11 @@ impl RunningValidator {
     }
 
     /// The validator's addresses and public key.
-    #[must_use]
     pub const fn ready(&self) -> &Ready {
         &self.ready
     }
 
     /// The service that validates bundles.
-    #[must_use]
     pub const fn service(&self) -> &ValidatorService {
         &self.service
     }

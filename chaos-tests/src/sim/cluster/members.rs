@@ -89,13 +89,11 @@ impl SimCluster {
     }
 
     /// Number of spares left.
-    #[must_use]
     pub fn spare_count(&self) -> usize {
         lock(&self.0.spare_nodes).len()
     }
 
     /// Whether a node is being replaced.
-    #[must_use]
     pub fn is_replacing(&self) -> bool {
         self.0.is_replacing.load(Ordering::Relaxed)
     }

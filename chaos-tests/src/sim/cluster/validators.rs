@@ -23,7 +23,6 @@ const HONEST_VALIDATOR: usize = 1;
 
 impl SimCluster {
     /// Number of validators besides the nodes.
-    #[must_use]
     pub fn validator_count(&self) -> usize {
         self.0.validators.len()
     }
@@ -52,7 +51,6 @@ impl SimCluster {
 
     /// Returns the validators that may be removed from the configuration. If two certificates are required, they come
     /// from the node itself and from an honest validator, which therefore must stay.
-    #[must_use]
     pub fn removable_validators(&self) -> Vec<usize> {
         let required_validator = (self.0.options.certificates_required > 1).then_some(HONEST_VALIDATOR);
         (0..self.validator_count()).filter(|index| Some(*index) != required_validator).collect()

@@ -157,7 +157,6 @@ impl KvMedium {
     }
 
     /// Opens the store, which invalidates any store that was opened earlier.
-    #[must_use]
     pub fn open_store(&self) -> Arc<dyn KvStore> {
         let mut state = self.state();
         state.generation += 1;

@@ -154,7 +154,6 @@ impl LogMedium {
     }
 
     /// Opens the log, which invalidates any engine that was opened earlier.
-    #[must_use]
     pub fn open(&self) -> Arc<dyn LogEngine> {
         let mut state = self.state();
         state.generation += 1;

@@ -64,7 +64,6 @@ impl LocalCluster {
     }
 
     /// The desk's data directory, which exists from its first start on.
-    #[must_use]
     pub fn desk_directory(&self) -> PathBuf {
         self.directory.join("desk")
     }

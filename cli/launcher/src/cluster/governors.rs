@@ -22,7 +22,6 @@ const REQUIRED_SIGNATURES: u16 = 2;
 impl LocalCluster {
     /// The paths of the governors' key files. The files exist only after [`Self::enable_governance`] has run in this
     /// directory.
-    #[must_use]
     pub fn governor_key_files(&self) -> Vec<PathBuf> {
         (1..=REQUIRED_SIGNATURES).map(|number| self.directory.join(format!("governor-{number}.key"))).collect()
     }

@@ -36,7 +36,6 @@ impl ProcessHealth {
     }
 
     /// The current conditions, to which a role adds its own.
-    #[must_use]
     pub fn report(&self) -> HealthReport {
         let mut report = HealthReport::default();
         let authority = self.identity().and_then(Identity::expiring_authority);

@@ -60,7 +60,6 @@ impl HealthReport {
     }
 
     /// Whether the process can serve.
-    #[must_use]
     pub fn is_ready(&self) -> bool {
         self.blocking_conditions().next().is_none()
     }

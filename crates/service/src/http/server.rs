@@ -55,7 +55,6 @@ impl HttpServer {
     }
 
     /// Returns the address on which the server listens.
-    #[must_use]
     pub const fn address(&self) -> SocketAddr {
         self.address
     }

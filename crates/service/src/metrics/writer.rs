@@ -22,7 +22,6 @@ pub struct MetricsWriter<'a> {
     encoder: DescriptorEncoder<'a>,
 }
 
-#[expect(clippy::missing_errors_doc, reason = "each method fails only if the text cannot be written")]
 impl<'a> MetricsWriter<'a> {
     pub(super) const fn new(encoder: DescriptorEncoder<'a>) -> Self {
         Self { encoder }

@@ -22,13 +22,11 @@ pub struct AddressList(Vec<Address>);
 
 impl MemberList {
     /// Whether the list is empty.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// The number of listed nodes.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()
     }
@@ -45,7 +43,6 @@ impl MemberList {
     }
 
     /// The nodes and their addresses as a map.
-    #[must_use]
     pub const fn as_map(&self) -> &BTreeMap<u64, Address> {
         &self.0
     }
@@ -65,7 +62,6 @@ impl FromIterator<Address> for AddressList {
 
 impl AddressList {
     /// The addresses in the order in which they were given.
-    #[must_use]
     pub fn as_slice(&self) -> &[Address] {
         &self.0
     }

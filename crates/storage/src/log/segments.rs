@@ -148,7 +148,6 @@ impl SegmentLog {
     }
 
     /// Checks the small files that are read only when the log is opened. Describes each faulty file and its remedy.
-    #[must_use]
     pub fn verify_startup_files(&self) -> Vec<String> {
         self.shared.directory.verify()
     }

@@ -26,7 +26,6 @@ pub type BlockingJob = Box<dyn FnOnce() + Send>;
 pub type SharedDatabase = Arc<Mutex<Connection>>;
 
 /// The storage for an engine's files. Every method except [`Self::execute`] may block.
-#[expect(clippy::missing_errors_doc, reason = "each call fails if the disk does")]
 pub trait DeskDisk: Send + Sync + Debug + 'static {
     /// Runs a job on a blocking thread, or inline in a simulation. Must be called on the async runtime.
     fn execute(&self, job: BlockingJob);
@@ -79,7 +78,6 @@ pub trait Worker: Send + Sync + Debug {
 }
 
 /// An anonymous temporary file. Its methods may block.
-#[expect(clippy::missing_errors_doc, reason = "each call fails if the disk does")]
 pub trait ScratchFile: Send + Sync + Debug {
     /// Appends bytes to the file.
     fn append(&self, bytes: &[u8]) -> io::Result<()>;

@@ -48,7 +48,6 @@ pub enum EngineError {
 
 impl EngineError {
     /// Returns the error's code in the error catalogue.
-    #[must_use]
     pub fn code(&self) -> u16 {
         match self {
             Self::Problem(problem) => problem.kind.code(),
@@ -68,13 +67,11 @@ impl EngineError {
     }
 
     /// Returns the error's name in the error catalogue.
-    #[must_use]
     pub fn name(&self) -> &'static str {
         explain(self.code()).map_or("", |entry| entry.name)
     }
 
     /// Returns the detail message, with invisible characters escaped.
-    #[must_use]
     pub fn detail(&self) -> String {
         let text = match self {
             Self::Problem(problem) => problem.message.clone(),
@@ -95,7 +92,6 @@ impl EngineError {
     }
 
     /// Whether the outcome is unknown, so that the instruction may have taken effect.
-    #[must_use]
     pub fn is_unknown(&self) -> bool {
         matches!(self, Self::Problem(problem) if problem.effect() == Effect::Unknown)
     }

@@ -65,13 +65,11 @@ pub struct LineReport {
 
 impl LineReport {
     /// Returns the line's status as displayed to users.
-    #[must_use]
     pub fn status_name(&self) -> &'static str {
         self.queued_outcome.map_or(self.status.name(), |queued_outcome| queued_outcome.status.name())
     }
 
     /// Returns the line's description, error and warnings as one text.
-    #[must_use]
     pub fn detail(&self) -> String {
         let parts = [self.description.clone(), self.error.as_ref().map(EngineError::detail)];
         let detail = parts.into_iter().flatten().collect::<Vec<_>>().join(": ");

@@ -34,7 +34,6 @@ pub struct SpooledFile {
 
 impl SpooledFile {
     /// Returns the file's length in bytes.
-    #[must_use]
     pub const fn bytes(&self) -> u64 {
         self.bytes
     }

@@ -12,7 +12,6 @@ use crate::model::request::QueuedRequest;
 use crate::model::visibility::Visibility;
 
 /// The sender of instructions. If a method returns an error, the instruction fails with that error and has no effect.
-#[expect(clippy::missing_errors_doc, reason = "each check says what it refuses")]
 pub trait Caller: Send + Sync + Debug + 'static {
     /// Records an instruction before it is executed. `index` is its index in the request, or its line in the file.
     fn record_start(&self, index: usize, instruction: &Instruction) -> Result<(), Problem>;

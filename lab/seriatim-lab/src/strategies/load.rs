@@ -106,7 +106,6 @@ pub struct ScenarioResult {
 
 impl ScenarioResult {
     /// Returns the throughput and latency of the whole run.
-    #[must_use]
     pub const fn performance(&self) -> Performance {
         Performance { settlements_per_second: self.settlements_per_second, latency_ms: self.latency_ms }
     }

@@ -42,7 +42,6 @@ impl From<CostModel> for Costs {
 
 impl Costs {
     /// Converts the costs to a [`CostModel`] for planning, with a single CPU that is as fast as the whole ledger.
-    #[must_use]
     pub fn to_cost_model(&self) -> CostModel {
         // a fitted cost can be negative, and is then treated as zero
         let time = |seconds: f64| Duration::try_from_secs_f64(seconds).unwrap_or_default();

@@ -184,7 +184,6 @@ impl<'a> NativeBenchmark<'a> {
     }
 
     /// The best strategy so far under each constraint.
-    #[must_use]
     pub fn best_strategies(&self) -> Vec<BestStrategy> {
         self.best.iter().flatten().cloned().collect()
     }

@@ -202,7 +202,6 @@ impl Participants {
     }
 
     /// Returns the number of unspent positions of all hot parties, as tracked by their strategies.
-    #[must_use]
     pub fn unspent_positions(&self) -> usize {
         let stocks = |seller: &Seller| seller.strategy.stocks().values().map(|stock| stock.positions()).sum::<usize>();
         self.sellers.iter().map(stocks).sum()

@@ -92,7 +92,6 @@ impl FigureRow {
     }
 
     /// Whether the measured value has the expected relation to the model's.
-    #[must_use]
     pub fn meets_expectation(&self) -> bool {
         let Some(model) = self.model else { return true };
         let tolerance = model.abs() * TOLERANCE;
@@ -132,7 +131,6 @@ impl FigureRow {
     }
 
     /// The measured value divided by the model's.
-    #[must_use]
     pub fn ratio(&self) -> Option<f64> {
         self.model.filter(|model| *model != 0.0).map(|model| self.measured / model)
     }
@@ -228,7 +226,6 @@ impl StrategiesReport {
     /// Returns whether the audit found nothing unknown, lost, stuck or unbalanced. In calibrated mode, every upper and
     /// lower bound must also be met, except on times and rates. Those usually miss the model because of the machine's
     /// speed, so they get a remark and do not count as errors.
-    #[must_use]
     pub fn passed(&self) -> bool {
         let is_bound = |row: &FigureRow| {
             matches!(row.wanted, ExpectedRelation::AtMost | ExpectedRelation::AtLeast) && !row.is_time_or_rate()
@@ -240,7 +237,6 @@ impl StrategiesReport {
     ///
     /// # Panics
     /// Never: JSON can represent every field.
-    #[must_use]
     pub fn to_json(&self) -> String {
         serde_json::to_string_pretty(self).expect("numbers, texts and maps of them are JSON")
     }
