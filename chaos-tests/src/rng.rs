@@ -1,16 +1,12 @@
 //! A deterministic, seeded random number generator.
 
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore, SeedableRng};
-
-/// Locks a mutex even if a task panicked while holding it: the panic itself is reported elsewhere.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
+use seams::sync::Mutex;
 
 /// A seeded random number generator. Clones draw from the same sequence.
 #[derive(Debug, Clone)]
@@ -31,7 +27,7 @@ impl SeededRng {
     }
 
     fn lock_rng(&self) -> MutexGuard<'_, StdRng> {
-        lock(&self.0)
+        self.0.lock()
     }
 
     /// Returns a uniformly random `u64`.

@@ -63,10 +63,6 @@ pub use trade::Trade;
 /// The maximum number of concurrent lookups in one call, equal to the size of a page of proposals.
 const LOOKUPS_MAX: usize = 1_000;
 
-fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-}
-
 fn to_millis(time: std::time::Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

@@ -23,13 +23,14 @@ mod node;
 mod grpc;
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use bytes::Bytes;
 use ledger::check::LedgerIdentity;
 use ledger::signature::SigningKey;
 use ledger::{ClusterId, LogTime, Party, TransactionId};
 use seams::Clock;
+use seams::sync::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -94,7 +95,7 @@ struct LocalLedgerInner {
 
 impl LocalLedgerInner {
     fn state(&self) -> MutexGuard<'_, LocalLedgerState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Returns the time at which the outcomes of these transactions are due under the cost model, or the current time
@@ -102,7 +103,7 @@ impl LocalLedgerInner {
     fn outcomes_due_at(&self, members: &[Bytes]) -> Instant {
         let now = Instant::now();
         let Some((clock, started_at)) = &self.work_clock else { return now };
-        let mut clock = clock.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clock = clock.lock();
         let due = members.iter().map(|member| clock.take_in(now.duration_since(*started_at), Cost::of(member))).max();
         due.map_or(now, |due| *started_at + due)
     }

@@ -9,12 +9,12 @@ use std::io::{self, Write};
 use std::net::IpAddr;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use desk_engine::{DeskFault, Instruction, disk_failed};
 use ledger::TransactionId;
 use proto::Problem;
+use seams::sync::Mutex;
 use serde::Serialize;
 
 use crate::unauthenticated::{SUMMARY_INTERVAL, UnauthenticatedRequests};
@@ -96,15 +96,12 @@ impl AccessLog {
 
     pub(crate) fn write(&self, requester: &Requester, entry: &AccessEntry<'_>) -> Result<(), Problem> {
         let written = self.append(requester, entry);
-        *self.failed_at.lock().unwrap_or_else(PoisonError::into_inner) = written.is_err().then(Instant::now);
+        *self.failed_at.lock() = written.is_err().then(Instant::now);
         written.map_err(|fault| disk_failed("access log", fault))
     }
 
     pub(crate) fn has_failed_recently(&self) -> bool {
-        self.failed_at
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .is_some_and(|at| at.elapsed() < UNREADY_AFTER_FAILURE)
+        self.failed_at.lock().is_some_and(|at| at.elapsed() < UNREADY_AFTER_FAILURE)
     }
 
     /// Logs a request and its response status. Unauthenticated requests beyond the limit for the interval are only
@@ -116,9 +113,7 @@ impl AccessLog {
         path: &str,
         status: u16,
     ) -> Result<(), Problem> {
-        if requester.token.is_none()
-            && !self.unauthenticated.lock().unwrap_or_else(PoisonError::into_inner).admit(requester.from)
-        {
+        if requester.token.is_none() && !self.unauthenticated.lock().admit(requester.from) {
             return Ok(());
         }
         let path =
@@ -128,7 +123,7 @@ impl AccessLog {
 
     /// Logs a summary of the unauthenticated requests counted since the previous summary.
     pub(crate) fn summarise(&self) {
-        let unauthenticated = std::mem::take(&mut *self.unauthenticated.lock().unwrap_or_else(PoisonError::into_inner));
+        let unauthenticated = std::mem::take(&mut *self.unauthenticated.lock());
         if unauthenticated.requests > 0 {
             let anonymous = Requester { request: String::new(), from: None, token: None };
             // `write` has already logged any failure.
@@ -148,7 +143,7 @@ impl AccessLog {
         let mut line = serde_json::to_vec(&AccessLine { time: &time, requester, entry })?;
         line.push(b'\n');
         let date = time.get(..DATE_LENGTH).unwrap_or_default();
-        let mut current_file = self.current_file.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current_file = self.current_file.lock();
         let (date, mut file) = match current_file.take().filter(|(file_date, _)| file_date == date) {
             Some(open) => open,
             None => (date.to_owned(), open_for_append(&self.directory.join(format!("{date}.jsonl")))?),

@@ -6,12 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use client::party_file::{KeySource, PartyFile};
 use client::{Client, KeySigner, Signer};
 use desk_engine::{DeskFault, INSTRUCTIONS_FILE, KeyService, PartyFiles, RESULTS_FILE};
 use ledger::policy::PublicKey;
+use seams::sync::Mutex;
 use service::lost_state::{Inventory, LostState, refuse_unless_accepted};
 
 use crate::desk::{Desk, DeskOptions};
@@ -165,7 +166,7 @@ impl KeyService for InventoryKeyService {
 
     fn party_files(&self) -> Result<PartyFiles, DeskFault> {
         let files = self.service.party_files()?;
-        let mut recorded = self.party_files.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recorded = self.party_files.lock();
         for (name, file) in files.iter().filter_map(|(name, file)| Some((name, file.as_ref().ok()?))) {
             let entry = party_file_entry(name, file);
             if !recorded.contains(&entry) && has_key(&*self.service, file) {

@@ -2,10 +2,11 @@
 //! result.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use client::Client;
+use seams::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
 /// A probe result older than this is refreshed in the background.
@@ -35,14 +36,14 @@ impl NodeWatch {
 
     /// Returns the ids of the members that did not respond to the last probe.
     pub(crate) fn unresponsive(&self) -> Vec<u64> {
-        self.lock().unresponsive.clone()
+        self.state.lock().unresponsive.clone()
     }
 
     /// Probes the nodes if the last result is stale. Only the first screen after an idle period waits, for at most a
     /// second.
     pub(crate) async fn refresh(self: &Arc<Self>) {
         let age = {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             let age = state.probed_at.map_or(Duration::MAX, |time| time.elapsed());
             if age < REFRESH_AFTER {
                 return;
@@ -61,11 +62,7 @@ impl NodeWatch {
             tokio::join!(self.client.probe_nodes(), timeout(MEMBERS_TIMEOUT, self.client.cluster()));
         let nodes: Vec<Option<u64>> = probes.into_iter().map(|probe| probe.ok().map(|probe| probe.node)).collect();
         let members = cluster.ok().and_then(Result::ok).map(|it| it.members.iter().map(|member| member.node).collect());
-        self.lock().record_probe(&nodes, members);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, WatchedNodes> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().record_probe(&nodes, members);
     }
 }
 

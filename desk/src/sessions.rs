@@ -3,13 +3,14 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
 use desk_engine::disk_failed;
 use ledger::LogTime;
 use proto::Problem;
+use seams::sync::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -87,7 +88,7 @@ impl Sessions {
         now: LogTime,
         change: impl FnOnce(&mut SessionTable),
     ) -> Result<(), Problem> {
-        let file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        let file = self.file.lock();
         let mut table = self.table.borrow().clone();
         for session_secret in ended {
             table.remove(&hash(session_secret));

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::{fs, io};
 
 use client::AddressBook;
@@ -12,6 +12,7 @@ use ledger::{AssetType, Leg, Party, Quantity};
 use proto::problem::codes::NAME_TAKEN;
 use proto::{Problem, ProblemKind};
 use rest::HttpFailure;
+use seams::sync::Mutex;
 use seams::{Entropy, OsEntropy};
 use serde::{Deserialize, Serialize};
 use service::lost_state::Inventory;
@@ -195,7 +196,7 @@ impl Tokens {
     }
 
     fn update_table(&self, change: impl FnOnce(&mut TokenTable) -> Result<(), HttpFailure>) -> Result<(), HttpFailure> {
-        let file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        let file = self.file.lock();
         let mut table = self.table.borrow().clone();
         change(&mut table)?;
         write(&file, &table).map_err(|fault| disk_failed("token file", fault))?;

@@ -2,13 +2,14 @@
 //!
 //! Deliberately absent: proofs of single events. The journal's head is checked, and a settlement's page checks its receipts.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use client::LedgerMismatch;
 use client::trust::{Acceptance, Continuity, Trust, TrustFault, TrustFile};
 use desk_engine::{DeskFault, Engine};
 use ledger::Head;
+use seams::sync::Mutex;
 use tokio::time::sleep;
 
 /// The interval between trust checks. It is shorter than any history retention period, so the proof that a check needs
@@ -32,7 +33,7 @@ impl TrustWatch {
 
     /// The file as of the last check.
     pub(crate) fn file(&self) -> Arc<TrustFile> {
-        Arc::clone(&self.current_file.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.current_file.lock())
     }
 
     /// Waits until a first check has succeeded.
@@ -59,7 +60,7 @@ impl TrustWatch {
             }
             previous = journal_head;
             if failures > FAILURES_MAX {
-                let reasons = self.warnings.lock().unwrap_or_else(PoisonError::into_inner).join("; ");
+                let reasons = self.warnings.lock().join("; ");
                 return DeskFault::Untrusted(format!(
                     "the ledger is advancing, but has failed {failures} checks in a row: {reasons}"
                 ));
@@ -73,7 +74,7 @@ impl TrustWatch {
         let mut acceptance = Acceptance::default();
         acceptance.old_keys = true;
         let updated = file.update(engine.client(), acceptance).await;
-        *self.current_file.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(file.clone());
+        *self.current_file.lock() = Arc::new(file.clone());
         let checked = match updated {
             Ok(update) => {
                 update
@@ -115,7 +116,7 @@ impl TrustWatch {
     }
 
     fn warn(&self, warnings: Vec<String>) {
-        let mut logged = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.warnings.lock();
         warnings.iter().filter(|warning| !logged.contains(warning)).for_each(|warning| tracing::warn!("{warning}"));
         *logged = warnings;
     }

@@ -5,7 +5,7 @@
 //! twice.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use client::AddressBook;
@@ -13,6 +13,7 @@ use desk_engine::{FileFault, FileOptions, FileOrigin, FileSumView, LineReport, L
 use futures::TryStreamExt;
 use proto::Problem;
 use rest::{HttpFailure, ProblemDetails};
+use seams::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 use trades::{CalendarDay, FileQuestion, LineStatus, QueuedStatus, ReadingReport};
 
@@ -89,7 +90,7 @@ impl Uploads {
         name: String,
         file: SpooledFile,
     ) -> Result<Arc<Upload>, Problem> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         if all.len() >= UPLOADS_MAX {
             let idle = all.iter().position(|upload| upload.lock().outcome.is_some());
             all.remove(idle.ok_or_else(|| Problem::overloaded(Duration::from_secs(10)))?);
@@ -102,7 +103,7 @@ impl Uploads {
 
     /// Returns the caller's uploads, newest first.
     pub(crate) fn owned_by(&self, principal: &Principal) -> Vec<Arc<Upload>> {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = self.0.lock();
         all.iter().rev().filter(|upload| upload.owner == principal.token).cloned().collect()
     }
 }
@@ -208,7 +209,7 @@ impl Upload {
     }
 
     fn lock(&self) -> MutexGuard<'_, UploadRun> {
-        self.latest_run.lock().unwrap_or_else(PoisonError::into_inner)
+        self.latest_run.lock()
     }
 }
 

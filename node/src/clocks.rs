@@ -13,13 +13,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures::FutureExt;
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::{Head, LogTime};
+use seams::sync::Mutex;
 use seams::{Address, BoxFuture, CallError, Clock, Duplex, Method, Transport};
 use sequencer::{NodeId, Status};
 use tokio::sync::watch;
@@ -131,7 +132,7 @@ impl Clocks {
         if status.applied.is_none_or(|applied| applied.term != status.term) {
             return Ok(None);
         }
-        let mut last_accepted = self.last_accepted.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_accepted = self.last_accepted.lock();
         let known = last_accepted.map_or(0, |sample| sample.now().unsigned_abs()).max(head.log_time.unix_millis());
         let is_accepted = self.accepted_day_ms.is_some_and(|day| (day / DAY_MS).abs_diff(unix_millis / DAY_MS) <= 1);
         if head.batch > 0 && unix_millis.saturating_sub(known) > LEAP_MS_MAX && !is_accepted {
@@ -146,7 +147,7 @@ impl Clocks {
         let local = to_signed(self.local_clock.unix_millis());
         let members = self.status.get().map(|status| Arc::clone(&status.borrow().members));
         let is_member = |node: NodeId| members.as_ref().is_none_or(|members| members.address(node).is_some());
-        let others = self.peer_samples();
+        let others = self.peer_samples.lock();
         let samples =
             others.iter().filter(|(node, sample)| is_member(**node) && sample.received_at.elapsed() <= SAMPLE_LIFETIME);
         let samples = samples.map(|(_, sample)| sample.now());
@@ -172,7 +173,7 @@ impl Clocks {
         // Assume that the response took half of the round trip.
         let transit_ms = u64::try_from(sent_at.elapsed().as_millis() / 2).unwrap_or_default();
         let unix_millis = u64::from_be_bytes(time).saturating_add(transit_ms);
-        let mut others = self.peer_samples();
+        let mut others = self.peer_samples.lock();
         others.retain(|_, sample| sample.received_at.elapsed() <= SAMPLE_LIFETIME);
         others.insert(from, ClockSample { unix_millis, received_at: Instant::now() });
         drop(others);
@@ -182,10 +183,6 @@ impl Clocks {
     /// Restricts the median to the clocks of current members, because responses from removed nodes may still arrive.
     pub(crate) fn follow_members(&self, status: watch::Receiver<Status>) {
         self.status.get_or_init(|| status);
-    }
-
-    fn peer_samples(&self) -> MutexGuard<'_, BTreeMap<NodeId, ClockSample>> {
-        self.peer_samples.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

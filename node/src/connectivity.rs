@@ -13,13 +13,14 @@ mod relay;
 mod detector;
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::Party;
+use seams::sync::Mutex;
 use seams::{Address, Method, Transport};
 use sequencer::{Members, NodeId};
 use tokio::sync::watch;
@@ -117,7 +118,7 @@ impl Connectivity {
     }
 
     fn detector(&self) -> MutexGuard<'_, FaultDetector> {
-        self.0.detector.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.detector.lock()
     }
 }
 

@@ -13,7 +13,7 @@ mod collection;
 mod statements;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -27,6 +27,7 @@ use ledger::identifier::canonical_bytes;
 use ledger::policy::PolicyStatement;
 use ledger::signature::SigningKey;
 use ledger::{Head, Party, Sequence, SignedHead};
+use seams::sync::Mutex;
 use seams::{Address, CallError};
 use sequencer::{Applied, Sequencer};
 use state::{LedgerState, PolicyCheckpoint};
@@ -179,19 +180,19 @@ impl HeadExchange {
     /// How this replica differed from others in the last round.
     #[must_use]
     pub(crate) fn difference(&self) -> Option<HeadDifference> {
-        self.difference.lock().expect("no holder panics").clone()
+        self.difference.lock().clone()
     }
 
     /// The newest signed head. Before the first round, only this node has signed it.
     pub fn newest_signed(&self) -> SignedHead {
-        let stored = self.signed_heads().back().cloned();
+        let stored = self.signed_heads.lock().back().cloned();
         stored.unwrap_or_else(|| self.sign_locally(*self.newest_head.borrow()))
     }
 
     /// The newest head, with the signatures that its round collected. Before its round, only this node has signed it.
     pub fn current_signed(&self) -> SignedHead {
         let head = *self.newest_head.borrow();
-        let stored = self.signed_heads().iter().find(|signed| signed.head == head).cloned();
+        let stored = self.signed_heads.lock().iter().find(|signed| signed.head == head).cloned();
         stored.unwrap_or_else(|| self.sign_locally(head))
     }
 
@@ -216,13 +217,9 @@ impl HeadExchange {
 
     /// Returns the stored head that covers `size` and has the most signatures. The oldest head wins a tie.
     fn stored_head_covering(&self, size: Sequence) -> Option<SignedHead> {
-        let signed = self.signed_heads();
+        let signed = self.signed_heads.lock();
         let covering = signed.iter().filter(|signed| signed.head.size >= size);
         covering.max_by_key(|signed| (signed.signatures.len(), std::cmp::Reverse(signed.head.batch))).cloned()
-    }
-
-    fn signed_heads(&self) -> MutexGuard<'_, VecDeque<SignedHead>> {
-        self.signed_heads.lock().expect("no holder panics")
     }
 
     fn sign_locally(&self, head: Head) -> SignedHead {
@@ -274,7 +271,7 @@ impl HeadExchange {
     /// Whether the head is still missing some voters' signatures.
     fn is_missing_signatures(&self, head: &Head) -> bool {
         let voters = self.sequencer.status().members.voters.len();
-        let signed = self.signed_heads();
+        let signed = self.signed_heads.lock();
         !signed.iter().any(|signed| signed.head == *head && signed.signatures.len() >= voters)
     }
 
@@ -348,7 +345,7 @@ impl HeadExchange {
             is_undecided: nodes.iter().any(|node| voters.contains_key(node))
                 && !are_majority(&[agreeing.as_slice(), &[local_id]].concat()),
         });
-        let before = std::mem::replace(&mut *self.difference.lock().expect("no holder panics"), difference.clone());
+        let before = std::mem::replace(&mut *self.difference.lock(), difference.clone());
         let Some(HeadDifference { message, .. }) = difference else { return };
         if before.is_none() {
             tracing::error!("{message}");
@@ -362,7 +359,7 @@ impl HeadExchange {
     }
 
     fn store(&self, head: SignedHead) {
-        let mut signed = self.signed_heads();
+        let mut signed = self.signed_heads.lock();
         signed.retain(|stored| stored.head.batch != head.head.batch);
         let position = signed.partition_point(|stored| stored.head.batch < head.head.batch);
         signed.insert(position, head);

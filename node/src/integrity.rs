@@ -19,9 +19,10 @@ mod repair;
 mod status;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, MutexGuard, Weak};
 use std::time::Duration;
 
+use seams::sync::Mutex;
 use seams::{Clock, Compute, offload};
 use sequencer::NodeId;
 use storage::{DataKind, KvStore, KvVolume, StorageFault};
@@ -173,7 +174,7 @@ impl Integrity {
     }
 
     fn save(&self) -> Result<(), StorageFault> {
-        let _writing = self.0.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writing = self.0.write_lock.lock();
         let record = self.state().record.clone();
         record.write(&*self.0.volume)
     }
@@ -215,6 +216,6 @@ impl Integrity {
     }
 
     fn state(&self) -> MutexGuard<'_, IntegrityState> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.lock()
     }
 }

@@ -27,11 +27,12 @@ mod candidate;
 mod undo;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use ledger::Party;
 use ledger::check::LedgerIdentity;
+use seams::sync::Mutex;
 use seams::{Address, Entropy, TaskGroup, Transport};
 use sequencer::{LogExtent, NodeId, Sequencer, StartFault, Status};
 use state::{DiskLineage, Incarnation, NodeStart};
@@ -308,7 +309,7 @@ impl Peers {
     }
 
     fn state(&self) -> MutexGuard<'_, PeersState> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.lock()
     }
 
     pub(crate) fn applied(&self) -> Arc<AppliedCluster> {

@@ -5,7 +5,7 @@
 //! responds differently or this node restarts, because a node that has stopped responding may still serve its clients.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::Party;
+use seams::sync::RwLock;
 use seams::{Address, Method, Transport};
 use sequencer::NodeId;
 use state::Incarnation;
@@ -130,11 +131,11 @@ impl RestoreGuard {
 
     /// Why the node must not accept writes now.
     pub fn obstacle(&self) -> Option<RestoreObstacle> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.read().clone()
     }
 
     fn set(&self, obstacle: Option<RestoreObstacle>) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = obstacle;
+        *self.0.write() = obstacle;
     }
 
     /// Polls the listed members for competing restores until a second voter has joined.

@@ -3,9 +3,10 @@
 //! The RTT is the minimum of the recent probes, so that queueing and CPU load do not count as distance.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
+use seams::sync::Mutex;
 use sequencer::{Members, NodeId, Status};
 
 /// The largest value of `--max-rtt-ms`.
@@ -81,7 +82,7 @@ impl RoundTrips {
     }
 
     fn results(&self) -> MutexGuard<'_, ProbeResults> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -8,7 +8,7 @@ mod lookahead;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use ledger::parallel::{Parallel, Serial};
 use ledger::{Head, Party};
 use seams::priority::Priority;
 use seams::stages::Stage;
+use seams::sync::Mutex;
 use seams::{Compute, Entropy};
 use sequencer::{Applied, CommittedEntry, EntryId, EntryKind, Machine, MachineFault, Members, NodeId};
 use state::{AppliedEntry, EntryResult, LedgerState, StateFault};
@@ -231,7 +232,7 @@ impl LedgerMachine {
             EntryKind::Blank => None,
             EntryKind::Membership(membership) => {
                 self.check_members(Applied { last: id, membership: membership.clone() })?;
-                *self.membership.lock().expect("no holder panics") = membership;
+                *self.membership.lock() = membership;
                 None
             }
             EntryKind::Entry(bytes) => Some(bytes),
@@ -269,7 +270,7 @@ impl LedgerMachine {
     }
 
     fn position(&self, last: EntryId) -> Bytes {
-        Applied { last, membership: self.membership.lock().expect("no holder panics").clone() }.encode()
+        Applied { last, membership: self.membership.lock().clone() }.encode()
     }
 
     /// Notifies the watchers and the observer of an applied entry. Returns the response for the entry's proposer.
@@ -323,7 +324,7 @@ impl LedgerMachine {
         self.compute.execute(Box::new(move || {
             // the receiver is dropped once applying has resumed
             if let Err(fault) = state.flush_for_room(&|| space_sender.send(()).unwrap_or_default()) {
-                *flush.fault.lock().expect("no holder panics") = Some(machine_fault(fault));
+                *flush.fault.lock() = Some(machine_fault(fault));
             }
         }));
         // without a message, the flush has failed or the node is stopping
@@ -332,7 +333,7 @@ impl LedgerMachine {
 
     /// Starts a flush in the background if one is due.
     fn flush_if_due(&self) -> Result<(), MachineFault> {
-        if let Some(fault) = self.flush.fault.lock().expect("no holder panics").clone() {
+        if let Some(fault) = self.flush.fault.lock().clone() {
             return Err(fault);
         }
         let fill = self.state.fill_percent();
@@ -346,7 +347,7 @@ impl LedgerMachine {
                 // a flush that starts late already delays admission, so it does not yield
                 let is_late = state.memory_percent() >= FLUSH_THRESHOLD_PERCENT.end;
                 if is_due && let Err(fault) = with_reduced_priority_if(!is_late, || state.flush_paced()) {
-                    *flush.fault.lock().expect("no holder panics") = Some(machine_fault(fault));
+                    *flush.fault.lock() = Some(machine_fault(fault));
                 }
                 let was_running = flush.running.swap(false, Ordering::AcqRel);
                 assert!(was_running, "one background flush runs at a time");
@@ -468,7 +469,7 @@ impl Machine for LedgerMachine {
         let position = self.state.finish_restore(sink).map_err(machine_fault)?;
         let applied = read_position(position)?;
         let applied = applied.ok_or_else(|| MachineFault::new("the snapshot has no log position"))?;
-        *self.membership.lock().expect("no holder panics") = applied.membership.clone();
+        *self.membership.lock() = applied.membership.clone();
         self.publish_cluster()?;
         self.heads.send_replace(self.state.head());
         self.attestations.send_replace(self.state.proof_status().attestations);

@@ -18,9 +18,10 @@ mod install;
 mod serve;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use ledger::signature::SigningKey;
+use seams::sync::Mutex;
 use seams::{Compute, Transport, offload};
 use sequencer::{Sequencer, StateOffer};
 use state::LedgerState;
@@ -89,7 +90,7 @@ impl StateTransfer {
     /// Why this node waits for a state, and what to do.
     pub(crate) fn warning(&self) -> Option<String> {
         self.needed_offer()?;
-        let obstacle = lock(&self.dependencies.fetcher.activity).clone()?;
+        let obstacle = self.dependencies.fetcher.activity.lock().clone()?;
         Some(format!(
             "node {} is waiting for a trusted copy of the state: {obstacle}",
             self.dependencies.sequencer.id()
@@ -114,8 +115,4 @@ impl StateTransfer {
         let state = Arc::clone(&self.dependencies.state);
         offload(&*self.dependencies.compute, move || call(&state)).await
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -4,11 +4,12 @@
 //! periodically while no majority responds. That time is counted in heartbeats, so a pause of the leader itself does not count.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use injected_bugs::{InjectedBug, is_injected};
 use seams::CallError;
+use seams::sync::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -68,7 +69,7 @@ impl FollowerContact {
     }
 
     fn state(&self) -> MutexGuard<'_, ContactState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -5,8 +5,8 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,6 +14,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use openraft::EntryPayload;
 use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage, RaftStateMachine};
+use seams::sync::Mutex;
 use seams::{Address, CallError, Duplex, Inline, Method, OsEntropy, Service, Transport};
 use storage::{LogBatch, LogEngine, LogMetrics, Manifest, MetaKey, SnapshotSink, SnapshotSource, StorageFault};
 use tokio::sync::watch;
@@ -39,7 +40,7 @@ struct StalledLog {
 
 impl LogEngine for StalledLog {
     fn append(&self, batch: LogBatch) -> BoxFuture<'static, Result<(), StorageFault>> {
-        self.batches.lock().unwrap().push(batch);
+        self.batches.lock().push(batch);
         let mut released = self.released.subscribe();
         async move { released.wait_for(|released| *released).await.map(|_| ()).map_err(|_closed| StorageFault::Stopped) }
             .boxed()
@@ -166,7 +167,7 @@ async fn waits_for_the_disk<T>(engine: &StalledLog, call: impl Future<Output = s
         _ = &mut call => return false,
         () = sleep(Duration::from_secs(60)) => {}
     }
-    assert_eq!(engine.batches.lock().unwrap().len(), 1, "it was given to the disk");
+    assert_eq!(engine.batches.lock().len(), 1, "it was given to the disk");
     engine.released.send_replace(true);
     assert!(call.await.is_ok());
     true
@@ -207,7 +208,7 @@ async fn a_truncation_returns_only_once_it_is_durable() {
 async fn the_log_is_not_purged_beyond_what_the_machine_could_restart_from() {
     let (engine, mut store, _machine) = open(&Arc::default());
     assert!(store.purge(id(11)).await.is_err());
-    assert!(engine.batches.lock().unwrap().is_empty());
+    assert!(engine.batches.lock().is_empty());
 }
 
 #[tokio::test(start_paused = true)]
@@ -234,7 +235,7 @@ async fn a_snapshot_that_is_not_needed_is_acknowledged_after_the_log_is_synced()
     let machine = Arc::new(MachineAtIndexTen::default());
     let sequencer = Sequencer::start(SequencerOptions::new(1), dependencies, engine.clone(), machine).await.unwrap();
     engine.released.send_replace(false);
-    engine.batches.lock().unwrap().clear();
+    engine.batches.lock().clear();
     let manifest = empty_snapshot(8).encode().into();
     let offer = encoding::encode_transfer(&TransferRequest::Begin { vote: Vote::new_committed(2, 2), manifest });
     let response = async { sequencer.handle(Method::RaftSnapshotChunk, offer).await.map_err(std::io::Error::other) };

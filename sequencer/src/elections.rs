@@ -7,10 +7,10 @@
 //! While a node is receiving a large entry, it neither campaigns nor grants pre-votes, because heartbeats are late or lost on a
 //! saturated link.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use injected_bugs::{InjectedBug, is_injected};
+use seams::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::SequencerOptions;
@@ -57,7 +57,7 @@ impl ElectionBackoff {
 
     /// Records that storing a vote took `sync`, and starts the back-off.
     pub(crate) fn record_vote(&self, term: u64, sync: Duration) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let is_new_term = std::mem::replace(&mut state.term, term) != term;
         state.attempts = state.attempts.saturating_add(u32::from(is_new_term));
         let doubled = self.vote_time * (1 << BACKOFF_DOUBLINGS_MAX.min(state.attempts.saturating_sub(1)));
@@ -69,7 +69,7 @@ impl ElectionBackoff {
 
     /// Records the commit of an entry from this term.
     pub(crate) fn record_commit(&self, term: u64) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if term >= state.term {
             (state.attempts, state.backoff) = (0, None);
         }
@@ -77,27 +77,27 @@ impl ElectionBackoff {
 
     /// The additional time that each step of the current election may take. Zero once its winner has committed.
     pub(crate) fn backoff(&self) -> Duration {
-        self.state().backoff.map_or(Duration::ZERO, |(_, wait)| wait)
+        self.state.lock().backoff.map_or(Duration::ZERO, |(_, wait)| wait)
     }
 
     /// Records that a part of a large entry has arrived.
     pub(crate) fn record_arrival(&self) {
-        self.state().last_received_at = Some(Instant::now());
+        self.state.lock().last_received_at = Some(Instant::now());
     }
 
     /// Whether a large entry is arriving, which shows that the leader is running.
     pub(crate) fn is_receiving(&self) -> bool {
-        self.state().last_received_at.is_some_and(|at| at.elapsed() < self.receiving_time)
+        self.state.lock().last_received_at.is_some_and(|at| at.elapsed() < self.receiving_time)
     }
 
     pub(crate) fn set_last_resort(&self, is_last_resort: bool) {
-        self.state().is_last_resort = is_last_resort;
+        self.state.lock().is_last_resort = is_last_resort;
     }
 
     /// Whether a granted pre-vote that was requested at this time counts towards starting an election.
     pub(crate) fn accepts_grant(&self, requested: Instant) -> bool {
         let is_receiving = self.is_receiving();
-        let (mut state, now) = (self.state(), Instant::now());
+        let (mut state, now) = (self.state.lock(), Instant::now());
         if is_receiving || state.backoff.is_some_and(|(stored, wait)| requested < stored + wait) {
             return false;
         }
@@ -105,10 +105,6 @@ impl ElectionBackoff {
             state.pre_vote_grants.filter(|(_, latest)| now < *latest + self.head_start).map_or(now, |(first, _)| first);
         state.pre_vote_grants = Some((first, now));
         !state.is_last_resort || now >= first + self.head_start
-    }
-
-    fn state(&self) -> MutexGuard<'_, BackoffState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

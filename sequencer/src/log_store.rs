@@ -15,10 +15,11 @@ mod sync_times;
 mod writer;
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use seams::Compute;
+use seams::sync::Mutex;
 use storage::{LogBatch, LogEngine, MetaKey, StorageFault};
 use tokio::sync::{mpsc, watch};
 
@@ -103,7 +104,7 @@ fn index_after(id: Option<LogId>) -> u64 {
 
 impl LogStoreInner {
     fn state(&self) -> MutexGuard<'_, LogStoreState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(crate) fn committed(&self) -> Option<LogId> {

@@ -6,7 +6,7 @@
 //! snapshot must contain the position that was announced for it.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures::{Stream, StreamExt};
 use injected_bugs::{InjectedBug, is_injected};
@@ -14,6 +14,7 @@ use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, Raf
 use openraft::{EntryPayload, OptionalSend, type_config::alias};
 use seams::Compute;
 use seams::meters::Durations;
+use seams::sync::Mutex;
 use storage::{SnapshotSink, SnapshotSource, StorageFault};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -85,7 +86,7 @@ impl StateMachine {
         let newest = self.call_machine(|machine| machine.newest_snapshot()).await?;
         let applied = self.call_machine(|machine| machine.applied()).await?;
         self.0.applied.send_replace(applied.map(|applied| applied.last.index));
-        *self.0.newest_snapshot.lock().unwrap_or_else(PoisonError::into_inner) = newest;
+        *self.0.newest_snapshot.lock() = newest;
         Ok(())
     }
 
@@ -159,7 +160,7 @@ impl StateMachine {
     }
 
     fn newest_snapshot(&self) -> Option<Arc<dyn SnapshotSource>> {
-        self.0.newest_snapshot.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.newest_snapshot.lock().clone()
     }
 
     async fn apply_batch(&self, batch: ApplyBatch) -> io::Result<()> {
@@ -200,7 +201,7 @@ impl StateMachine {
             None => true,
         };
         if newer {
-            *self.0.newest_snapshot.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&snapshot));
+            *self.0.newest_snapshot.lock() = Some(Arc::clone(&snapshot));
         }
         Ok(snapshot)
     }
@@ -208,7 +209,7 @@ impl StateMachine {
     /// Returns the newest snapshot, first taking a new one if needed to cover all purged log entries. Returns `None` if
     /// there is no snapshot and nothing was purged.
     async fn usable_snapshot(&self) -> io::Result<Option<Arc<dyn SnapshotSource>>> {
-        let installed_index = *self.0.installed_index.lock().unwrap_or_else(PoisonError::into_inner);
+        let installed_index = *self.0.installed_index.lock();
         let needed = self.0.log.purged().map(|id| id.index).max(installed_index);
         let usable = match self.newest_snapshot() {
             Some(newest) => !newest.is_discarded() && Some(self.snapshot_position(&*newest)?.last.index) >= needed,
@@ -352,7 +353,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             applied_index < Some(restored.last.index) || is_injected(InjectedBug::OldSnapshotInstalled),
             "a snapshot never takes the state backwards"
         );
-        *self.0.installed_index.lock().unwrap_or_else(PoisonError::into_inner) = Some(restored.last.index);
+        *self.0.installed_index.lock() = Some(restored.last.index);
         self.0.applied.send_replace(Some(restored.last.index));
         Ok(())
     }

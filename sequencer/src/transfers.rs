@@ -5,9 +5,10 @@
 //! the log is retained. The entries after the snapshot are therefore retained until the receiver has caught up.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
+use seams::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::NodeId;
@@ -102,7 +103,7 @@ impl Transfers {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Transfer>> {
-        self.0.lock().expect("no holder panics")
+        self.0.lock()
     }
 }
 

@@ -4,12 +4,13 @@
 //! receiving side is [`crate::ValidatorPool::handle_announcement`].
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use ledger::check::LedgerIdentity;
 use ledger::signature::SigningKey;
+use seams::sync::Mutex;
 use seams::{Address, Clock, Method, Transport, compiled_once};
 use tokio::time::{Instant, sleep_until};
 
@@ -37,13 +38,9 @@ impl AnnounceStatus {
         Self { responses: Arc::new(Mutex::new(nodes.iter().map(no_response).collect())) }
     }
 
-    fn responses(&self) -> MutexGuard<'_, BTreeMap<Address, AnnounceResult>> {
-        self.responses.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Stores a node's response. Returns whether it differs from that node's previous response.
     fn record(&self, node: &Address, response: &AnnounceResult) -> bool {
-        self.responses().insert(node.clone(), response.clone()).as_ref() != Some(response)
+        self.responses.lock().insert(node.clone(), response.clone()).as_ref() != Some(response)
     }
 
     /// Checks that at least one node uses the validator.
@@ -51,7 +48,7 @@ impl AnnounceStatus {
     /// # Errors
     /// No node uses the validator. The error gives the reason, as a message for the operator.
     pub fn check_in_use(&self) -> Result<(), String> {
-        let responses = self.responses();
+        let responses = self.responses.lock();
         if responses.values().any(Result::is_ok) {
             return Ok(());
         }

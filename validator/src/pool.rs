@@ -31,7 +31,7 @@ mod roster;
 mod round;
 
 use std::fmt::{self, Debug};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, MutexGuard, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -40,6 +40,7 @@ use ledger::certificate::{Certificate, ValidatorSet};
 use ledger::check::LedgerIdentity;
 use ledger::signature::SigningKey;
 use ledger::{Limits, Party, Rejection};
+use seams::sync::Mutex;
 use seams::{Address, CallError, Compute, Entropy, Inline, Transport, compiled_once, next_u64, offload, tasks};
 use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior, interval};
@@ -417,13 +418,13 @@ impl ValidatorPool {
 
 impl PoolInner {
     fn roster(&self) -> MutexGuard<'_, Roster> {
-        self.roster.lock().unwrap_or_else(PoisonError::into_inner)
+        self.roster.lock()
     }
 
     /// Returns whether this node should validate the bundle itself instead of calling validators. If not, records the
     /// start of a certification round.
     fn should_validate_locally(&self, weight: usize, set: &ValidatorSet) -> bool {
-        let mut last_round = self.last_round.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_round = self.last_round.lock();
         let is_local = weight <= self.options.local_bytes_max
             && set.required <= 1
             && set.keys.contains(&self.local_key.party())

@@ -1,7 +1,7 @@
 //! The validator server, which takes a bundle and returns signed verdicts. It holds no state between requests.
 
 use std::fmt::{self, Debug};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use ledger::check::LedgerIdentity;
 use ledger::signature::SigningKey;
 use seams::meters::{Distribution, Durations};
 use seams::stages::Stage;
+use seams::sync::Mutex;
 use seams::traces::{Parent, Span, SpanKind};
 use seams::{BoxFuture, CallError, Compute, Duplex, Inline, Method, Service, offload};
 use tokio::sync::Semaphore;
@@ -199,7 +200,7 @@ impl ServiceInner {
     }
 
     fn metrics(&self) -> MutexGuard<'_, ValidatorServiceMetrics> {
-        self.metrics.lock().unwrap_or_else(PoisonError::into_inner)
+        self.metrics.lock()
     }
 }
 

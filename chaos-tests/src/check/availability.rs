@@ -4,14 +4,14 @@
 //! must survive it. If so, the fault stays active until [`AvailabilityMonitor::observe`] returns. The fault therefore
 //! lasts until there is a verdict, and its repair can never be mistaken for a recovery.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use seams::sync::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use super::{CheckResults, Property};
-use crate::rng::lock;
 
 /// The round-trip time that the default Raft timers allow for. The timers and the bounds grow in proportion beyond it.
 const DEFAULT_RTT: Duration = Duration::from_millis(100);
@@ -101,7 +101,7 @@ pub struct MonitoredClient {
 impl MonitoredClient {
     /// Records the commit of a transaction that was first submitted at this time.
     pub fn record_commit(&self, submitted_at: Instant) {
-        let mut newest = lock(&self.newest_committed);
+        let mut newest = self.newest_committed.lock();
         *newest = newest.max(Some(submitted_at));
     }
 }
@@ -124,7 +124,7 @@ impl AvailabilityMonitor {
     #[must_use]
     pub fn add_client(&self, route: ClientRoute) -> MonitoredClient {
         let client = MonitoredClient { route, newest_committed: Arc::default() };
-        lock(&self.clients).push(client.clone());
+        self.clients.lock().push(client.clone());
         client
     }
 
@@ -141,7 +141,7 @@ impl AvailabilityMonitor {
     ) -> AvailabilityWindow {
         let started_at = Instant::now();
         let mut clients: Vec<_> =
-            lock(&self.clients).iter().map(|client| ClientProgress::new(client, started_at)).collect();
+            self.clients.lock().iter().map(|client| ClientProgress::new(client, started_at)).collect();
         assert!(!clients.is_empty(), "the availability check needs clients");
         findings.count_checks(Property::Availability, 1);
         let begin = started_at.duration_since(self.run_started_at).as_secs_f64();
@@ -197,7 +197,7 @@ impl ClientProgress {
     fn advance(&mut self, elapsed: Duration) {
         self.stall += elapsed;
         self.stall_max = self.stall_max.max(self.stall);
-        if let Some(newest) = lock(&self.client.newest_committed).filter(|newest| *newest > self.newest_committed) {
+        if let Some(newest) = self.client.newest_committed.lock().filter(|newest| *newest > self.newest_committed) {
             (self.newest_committed, self.stall) = (newest, Duration::ZERO);
         }
     }

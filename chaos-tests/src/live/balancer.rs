@@ -4,15 +4,14 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use seams::sync::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-
-use crate::rng::lock;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// The timeout of the readiness probe in the Helm chart.
@@ -52,14 +51,14 @@ impl LoadBalancer {
 
     /// Closes all connections, so that the clients spread over the ready nodes again.
     pub(super) fn rebalance(&self) {
-        lock(&self.state).connections = JoinSet::new();
+        self.state.lock().connections = JoinSet::new();
     }
 }
 
 async fn accept(listener: TcpListener, state: Arc<Mutex<BalancerState>>) {
     for connection_index in 0_usize.. {
         let Ok((client, _)) = listener.accept().await else { continue };
-        let mut state = lock(&state);
+        let mut state = state.lock();
         // Without a ready node, the connection is closed.
         if let Some(node) =
             state.ready_backends.iter().nth(connection_index % state.ready_backends.len().max(1)).copied()
@@ -79,9 +78,9 @@ async fn forward(mut client: TcpStream, node: SocketAddr) -> io::Result<()> {
 async fn probe(backend: Backend, state: Arc<Mutex<BalancerState>>) {
     loop {
         if matches!(timeout(PROBE_TIMEOUT, is_ready(backend.http_address)).await, Ok(Ok(true))) {
-            lock(&state).ready_backends.insert(backend.traffic_address);
+            state.lock().ready_backends.insert(backend.traffic_address);
         } else {
-            lock(&state).ready_backends.remove(&backend.traffic_address);
+            state.lock().ready_backends.remove(&backend.traffic_address);
         }
         sleep(PROBE_INTERVAL).await;
     }

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -14,6 +14,7 @@ use client::{Access, Client, Consistency, HeadFault, HeadTracker, Outcome, Signe
 use ledger::transaction::ReceivedTransaction;
 use ledger::{OutcomeRecord, Transaction, TransactionId};
 use proto::convert::{Answer, Decision};
+use seams::sync::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -22,7 +23,7 @@ use crate::check::coverage::CommitActivity;
 use crate::check::{CheckResults, Property};
 use crate::history::{ClientCall, ConsistencyLevel, Journal, OperationId, ReadResult, ReportedOutcome};
 use crate::recording::SubmissionJournal;
-use crate::rng::{SeededRng, lock};
+use crate::rng::SeededRng;
 use crate::workload::{TradeKind, WorkloadMarket, decode_transactions, to_signed_transactions};
 
 /// Deadline of a client's call.
@@ -114,14 +115,15 @@ impl SubmissionJournal for ClientContext {
     fn record_sent(&self, members: &[Bytes]) {
         let members = decode_transactions(members);
         if let Some(first) = members.first() {
-            lock(&self.strategy_submissions)
+            self.strategy_submissions
+                .lock()
                 .entry(first.id())
                 .or_insert_with(|| self.record_submission(STRATEGIES_CLIENT_ID, &members));
         }
     }
 
     fn admit(&self, members: &[Bytes]) -> bool {
-        let blocks_submissions = lock(&self.blocks_submissions);
+        let blocks_submissions = self.blocks_submissions.lock();
         if !*blocks_submissions {
             self.record_sent(members);
         }
@@ -131,7 +133,7 @@ impl SubmissionJournal for ClientContext {
     /// Records a node's response to a strategy's submission.
     fn record_response(&self, responses: &[Answer]) {
         let first = responses.first().map(|response| response.transaction);
-        let Some(operation_id) = first.and_then(|first| lock(&self.strategy_submissions).get(&first).copied()) else {
+        let Some(operation_id) = first.and_then(|first| self.strategy_submissions.lock().get(&first).copied()) else {
             return;
         };
         let reported: Vec<Option<ReportedOutcome>> = responses
@@ -179,19 +181,19 @@ impl ClientContext {
 
     /// Returns the submission time of the most recent transaction that a client knows to be committed.
     pub(super) fn newest_committed(&self) -> Duration {
-        *lock(&self.newest_committed)
+        *self.newest_committed.lock()
     }
 
     /// Starts to count commits for the coverage check. Returns the current time.
     pub(super) fn begin_load(&self) -> Duration {
         let now = self.now();
-        *lock(&self.activity) = CommitActivity::starting_at(now);
+        *self.activity.lock() = CommitActivity::starting_at(now);
         now
     }
 
     /// The commits since [`Self::begin_load`].
     pub(super) fn activity(&self) -> CommitActivity {
-        *lock(&self.activity)
+        *self.activity.lock()
     }
 
     pub(super) fn stop(&self) {
@@ -217,7 +219,7 @@ impl ClientContext {
     /// Takes the journal at the end of a run. It can be too large to copy.
     pub(super) fn take_journal(&self) -> Journal {
         self.ignore_responses();
-        std::mem::take(&mut lock(&self.journal))
+        std::mem::take(&mut self.journal.lock())
     }
 
     /// Returns whether the rate limit requires a client to skip its next call. The allowance grows in steps, so that
@@ -231,22 +233,22 @@ impl ClientContext {
 
     /// Returns the number of calls started so far.
     pub(super) fn call_count(&self) -> usize {
-        lock(&self.journal).operations().len()
+        self.journal.lock().operations().len()
     }
 
     pub(super) fn findings(&self) -> CheckResults {
-        lock(&self.findings).clone()
+        self.findings.lock().clone()
     }
 
     /// Whether a client of this run has submitted the transaction.
     pub(super) fn has_submitted(&self, transaction: &TransactionId) -> bool {
-        lock(&self.submitted).contains(transaction)
+        self.submitted.lock().contains(transaction)
     }
 
     /// Stops recording responses, while still recording submissions. Strategies keep submitting in the background, and
     /// a response that arrives after the final read of the log would look like a lost transaction.
     pub(super) fn ignore_responses(&self) {
-        let _journal = lock(&self.journal);
+        let _journal = self.journal.lock();
         self.ignores_responses.store(true, Ordering::Relaxed);
     }
 
@@ -267,15 +269,15 @@ impl ClientContext {
     }
 
     pub(super) fn record_violation(&self, property: Property, message: impl Into<String>) {
-        lock(&self.findings).record_violation(property, message);
+        self.findings.lock().record_violation(property, message);
     }
 
     fn record_submission(&self, client: u64, members: &[SignedTransaction]) -> OperationId {
         let ids: Vec<TransactionId> = members.iter().map(SignedTransaction::id).collect();
-        lock(&self.submitted).extend(&ids);
+        self.submitted.lock().extend(&ids);
         let bytes: Vec<Bytes> = members.iter().map(|member| member.bytes().clone()).collect();
         let call = ClientCall::Submission { responses: vec![None; bytes.len()], members: bytes, ids };
-        lock(&self.journal).invoke(client, self.now(), call)
+        self.journal.lock().invoke(client, self.now(), call)
     }
 
     /// Records a submission's outcomes in the journal. Returns `true` if every outcome is now known.
@@ -286,7 +288,7 @@ impl ClientContext {
     }
 
     fn record_reported_outcomes(&self, operation_id: OperationId, reported: &[Option<ReportedOutcome>]) -> bool {
-        let mut journal = lock(&self.journal);
+        let mut journal = self.journal.lock();
         if self.ignores_responses.load(Ordering::Relaxed) {
             return false;
         }
@@ -294,10 +296,10 @@ impl ClientContext {
         if records.any(|record| record.outcome.is_committed())
             && let Some(operation) = journal.operation(operation_id)
         {
-            let mut newest = lock(&self.newest_committed);
+            let mut newest = self.newest_committed.lock();
             *newest = operation.invoked_at.max(*newest);
             if operation.responded_at.is_none() {
-                lock(&self.activity).record_commit(self.now());
+                self.activity.lock().record_commit(self.now());
             }
         }
         let result = journal.record_outcomes(operation_id, self.now(), reported);
@@ -309,7 +311,7 @@ impl ClientContext {
     }
 
     fn abandon(&self, operation_id: OperationId, members: Vec<SignedTransaction>) {
-        lock(&self.abandoned).push((operation_id, members));
+        self.abandoned.lock().push((operation_id, members));
     }
 
     /// Creates the market's registers and its hot position, before any other call.
@@ -324,14 +326,14 @@ impl ClientContext {
     /// submissions if the ledger `is_pruned`, because it may no longer know their outcomes.
     pub(super) async fn resolve_unknown(self: &Arc<Self>, client: &Client, is_pruned: bool) {
         // block further submissions, because their outcomes would never be resolved
-        *lock(&self.blocks_submissions) = true;
+        *self.blocks_submissions.lock() = true;
         let has_expired = |bytes: &Bytes| {
             ReceivedTransaction::decode(bytes)
                 .is_ok_and(|received| received.transaction().body.valid_until <= client.now())
         };
         let deadline = Instant::now() + RESOLVE_TIMEOUT;
         loop {
-            let mut unknown = lock(&self.journal).unresolved_submissions();
+            let mut unknown = self.journal.lock().unresolved_submissions();
             unknown.retain(|(_, members)| !(is_pruned && members.iter().any(has_expired)));
             if unknown.is_empty() {
                 return;
@@ -401,7 +403,7 @@ async fn submit(context: &ClientContext, client_id: u64, client: &Client, member
 /// Retries an abandoned submission with the same bytes, from another client.
 async fn resubmit(context: &ClientContext, client: &Client) {
     let next_abandoned = {
-        let mut abandoned = lock(&context.abandoned);
+        let mut abandoned = context.abandoned.lock();
         if abandoned.is_empty() { None } else { Some(abandoned.swap_remove(0)) }
     };
     let Some((operation_id, members)) = next_abandoned else { return };
@@ -421,12 +423,12 @@ async fn read(context: &ClientContext, client_id: u64, client: &Client) {
         _ => (ConsistencyLevel::Linearizable, Consistency::Linearizable),
     };
     let operation_id =
-        lock(&context.journal).invoke(client_id, context.now(), ClientCall::Read { party, level, result: None });
+        context.journal.lock().invoke(client_id, context.now(), ClientCall::Read { party, level, result: None });
     let Ok(holdings) = client.holdings(&party, None, READ_PAGE_SIZE, consistency).await else { return };
     context.market.observe_head(&holdings.head);
     let outputs = holdings.outputs.iter().map(|output| output.id).collect();
     let found = ReadResult { head: holdings.head, outputs, complete: holdings.next.is_none() };
-    let mut journal = lock(&context.journal);
+    let mut journal = context.journal.lock();
     if !context.ignores_responses.load(Ordering::Relaxed) {
         journal.record_read(operation_id, context.now(), found);
     }
@@ -474,7 +476,7 @@ pub(super) async fn track_heads(context: Arc<ClientContext>, client: Client) {
         let tracked = tracker.get_or_insert_with(|| HeadTracker::new(trusted.clone()));
         tracked.trust(trusted);
         match tracked.advance(&client).await {
-            Ok(_) => lock(&context.findings).count_checks(Property::AppendOnly, 1),
+            Ok(_) => context.findings.lock().count_checks(Property::AppendOnly, 1),
             Err(fault @ (HeadFault::Forked(_) | HeadFault::Unconnected { .. })) => {
                 context.record_violation(Property::AppendOnly, fault.to_string());
                 // Start again, so that one fork is reported once.

@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -17,6 +17,7 @@ use ledger::identifier::canonical_bytes;
 use ledger::{Limits, Party};
 use rustix::process::kill_process_group;
 use seams::SystemClock;
+use seams::sync::Mutex;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -28,7 +29,6 @@ use crate::check::{CheckResults, Property};
 use crate::history::sdk::{SdkCall, SdkResult};
 use crate::history::{ClientCall, Operation};
 use crate::report::{DriverReport, FaultSpan};
-use crate::rng::lock;
 use crate::workload::sdk::{CALL_TIMEOUT, ClientFault, DriverEnvironment, RunningDriver, SdkApplications};
 
 /// The client id under which the drivers' transactions are recorded.
@@ -81,7 +81,7 @@ impl LiveDrivers {
         }
         let file = directory.join("drivers.jsonl");
         fs::write(&file, lines).with_context(|| format!("writing {}", file.display()))?;
-        let faults = lock(&self.environment.faults).clone();
+        let faults = self.environment.faults.lock().clone();
         Ok(DriverHistory {
             parties,
             calls,
@@ -172,7 +172,7 @@ impl DriverEnvironment for ProcessEnvironment {
 
     fn record_fault(&self, fault: ClientFault, detail: String, duration: Duration) {
         let end = self.context.now().as_secs_f64();
-        lock(&self.faults).push(FaultSpan {
+        self.faults.lock().push(FaultSpan {
             name: fault.name().to_owned(),
             detail,
             begin: end - duration.as_secs_f64(),

@@ -7,15 +7,15 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::Command;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
+use seams::sync::Mutex;
 use tokio::net::UdpSocket;
 use tokio::task::spawn_blocking;
 
 use super::disk;
 use super::network::{LinkEnd, NAME_SERVERS};
-use crate::rng::lock;
 
 const DNS_PORT: u16 = 53;
 /// The maximum size of a DNS message over UDP. This and the following constants are from RFC 1035, section 4.
@@ -56,7 +56,7 @@ impl NameServers {
             drop(tokio::spawn(servers.clone().serve(index, UdpSocket::bind((address, DNS_PORT)).await?)));
         }
         let (host, wrapper) = ("ns.chaos.test", servers.command_prefix(None));
-        lock(&servers.state).records.insert(host.to_owned(), NAME_SERVERS[0]);
+        servers.state.lock().records.insert(host.to_owned(), NAME_SERVERS[0]);
         let look_up = move || Command::new(&wrapper[0]).args(&wrapper[1..]).args(["getent", "hosts", host]).output();
         let output = spawn_blocking(look_up).await?.context("running unshare")?;
         let errors = String::from_utf8_lossy(&output.stderr);
@@ -68,13 +68,13 @@ impl NameServers {
     pub(super) fn register(&self, process: LinkEnd, address: SocketAddr) -> String {
         let IpAddr::V4(ip) = address.ip() else { return address.to_string() };
         let host = format!("{process}.chaos.test");
-        lock(&self.state).records.insert(host.clone(), ip);
+        self.state.lock().records.insert(host.clone(), ip);
         format!("{host}:{}", address.port())
     }
 
     /// Makes the first `count` servers ignore queries, and the others respond.
     pub(super) fn set_silent(&self, count: usize) {
-        lock(&self.state).silent_count = count;
+        self.state.lock().silent_count = count;
     }
 
     /// The command prefix that makes a process use these servers.
@@ -95,10 +95,10 @@ impl NameServers {
         let mut query = [0; MESSAGE_BYTES_MAX];
         loop {
             let Ok((length, client)) = socket.recv_from(&mut query).await else { continue };
-            if index < lock(&self.state).silent_count {
+            if index < self.state.lock().silent_count {
                 continue;
             }
-            let Some(response) = respond(&query[..length], &lock(&self.state).records) else { continue };
+            let Some(response) = respond(&query[..length], &self.state.lock().records) else { continue };
             if let Err(error) = socket.send_to(&response, client).await {
                 tracing::debug!(%error, %client, "cannot send a DNS response");
             }

@@ -11,10 +11,11 @@ mod members;
 mod operator;
 
 use std::iter::repeat_n;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use seams::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::balancer::LoadBalancer;
@@ -26,7 +27,7 @@ use super::links::{LinkConditions, Links};
 use crate::check::availability::{AvailabilityMonitor, AvailabilityWindow};
 use crate::check::{CheckResults, Property};
 use crate::report::FaultSpan;
-use crate::rng::{SeededRng, lock};
+use crate::rng::SeededRng;
 
 pub(super) use disks::can_inject_sync_failures;
 
@@ -65,7 +66,7 @@ impl LiveNemesis<'_> {
     /// random order.
     pub(super) async fn run(&mut self, kinds: &[Fault], keep_going: impl Fn(&ClientContext) -> bool) {
         let mut remaining: Vec<Fault> = Vec::new();
-        while !kinds.is_empty() && (lock(&self.fault_spans).is_empty() || keep_going(&self.context)) {
+        while !kinds.is_empty() && (self.fault_spans.lock().is_empty() || keep_going(&self.context)) {
             self.await_catch_up().await;
             self.balancer.rebalance();
             sleep(self.rng.duration_between(&(Duration::from_millis(400)..=Duration::from_millis(1_200)))).await;
@@ -87,14 +88,14 @@ impl LiveNemesis<'_> {
 
     fn open_span(&self, kind: Fault) -> usize {
         let begin = self.context.now().as_secs_f64();
-        let mut spans = lock(&self.fault_spans);
+        let mut spans = self.fault_spans.lock();
         spans.push(FaultSpan { name: cli_name(&kind), detail: String::new(), begin, end: begin });
         spans.len() - 1
     }
 
     /// Resets the current fault's start time to now, to exclude the time spent finding its target.
     fn reset_span_start(&self) {
-        if let Some(span) = lock(&self.fault_spans).last_mut() {
+        if let Some(span) = self.fault_spans.lock().last_mut() {
             span.begin = self.context.now().as_secs_f64();
         }
     }
@@ -106,7 +107,7 @@ impl LiveNemesis<'_> {
             message
         });
         let end = self.context.now().as_secs_f64();
-        if let Some(span) = lock(&self.fault_spans).get_mut(span_index) {
+        if let Some(span) = self.fault_spans.lock().get_mut(span_index) {
             (self.progress)(&format!("{:>7.1} s  {:<20} {detail}", span.begin, span.name));
             (span.detail, span.end) = (detail, end);
         }

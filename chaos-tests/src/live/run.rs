@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use anyhow::Context as _;
 use client::{Access, Client};
 use ledger::Limits;
 use seams::SystemClock;
+use seams::sync::Mutex;
 use tokio::runtime;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
@@ -31,7 +32,7 @@ use crate::check::{CheckResults, Property, attestations, order, registers};
 use crate::history::Operation;
 use crate::recording::RecordingNode;
 use crate::report::{FaultSpan, LiveReport, RunSettings};
-use crate::rng::{SeededRng, lock};
+use crate::rng::SeededRng;
 use crate::workload::WorkloadMarket;
 use crate::workload::books::Bookkeeping;
 
@@ -359,7 +360,7 @@ async fn run_under_faults(
             findings.extend(attestations::check(&cluster.direct_client(slot)?, &name, &[prover], None).await);
         }
     }
-    let spans = lock(&spans).clone();
+    let spans = spans.lock().clone();
     let report =
         LiveReport::new(setting, &journal, spans, tracks, &load_period, &findings, batches.unwrap_or_default());
     Ok(LiveReport { availability_windows, drivers: drivers.map(|history| history.report), ..report })

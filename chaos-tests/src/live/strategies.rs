@@ -5,7 +5,7 @@
 //! never committed. After the faults, every strategy must settle again.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -13,13 +13,13 @@ use client::strategy::{CoSigner, Request, Settled, SignsAll, Strategy, StrategyO
 use client::{Client, ClientBuilder, Consistency, Key, LedgerApi, Proposal};
 use futures::future::join_all;
 use ledger::{AssetType, Intent, Leg, Party, Quantity, Sequence, Terms, TermsAction, TermsId, TransactionId};
+use seams::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::clients::{CALL_TIMEOUT, ClientContext};
 use crate::check::{CheckResults, Property, order};
 use crate::history::{ClientCall, Operation};
 use crate::recording::RecordingNode;
-use crate::rng::lock;
 use crate::workload::SwapTraders;
 
 /// The tested strategies; each has its own party. `naive` is missing, because it is expected to lose races.
@@ -144,7 +144,7 @@ impl StrategyTraders {
             proposed.proposal.ok_or(Unsettled::NothingToFund)?
         };
         let result = seller.strategy.settle(Request::Settle(proposal)).await;
-        let mut known = lock(&self.results);
+        let mut known = self.results.lock();
         match &result {
             Ok(settled) => drop(known.settled.insert(id, settled.transaction)),
             Err(Unsettled::Unknown { .. } | Unsettled::Stopped) => {}
@@ -183,7 +183,7 @@ impl StrategyTraders {
         log_size_before_retries: Sequence,
         findings: &mut CheckResults,
     ) {
-        lock(&self.results).check(operations, log_size_before_retries, findings);
+        self.results.lock().check(operations, log_size_before_retries, findings);
     }
 }
 
@@ -286,7 +286,7 @@ mod tests {
         let node: Arc<dyn LedgerApi> = ledger.node();
         let traders = StrategyTraders::open(&context, ledger.client_builder(), [node]).await.unwrap();
         let trading = tokio::spawn(Arc::clone(&traders).trade(Arc::clone(&context)));
-        while lock(&traders.results).settled.len() < 50 {
+        while traders.results.lock().settled.len() < 50 {
             sleep(Duration::from_millis(1)).await;
         }
         context.stop();
@@ -297,7 +297,7 @@ mod tests {
         traders.check(journal.operations(), log_size_before_retries, &mut findings);
         assert!(findings.violations().is_empty(), "{:?}", findings.violations());
 
-        let mut results = lock(&traders.results);
+        let mut results = traders.results.lock();
         let terms = *results.settled.keys().next().unwrap();
         results.not_settled.insert(terms, "so it was said".to_owned());
         results.settled.insert(terms, TransactionId::from_bytes([7; 32]));

@@ -1,12 +1,13 @@
 //! Polls the nodes' status during a run. The results appear in the report, but no check depends on them.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use client::Access;
 use proto::wire;
 use proto::wire::admin_client::AdminClient;
 use proto::wire::ledger_client::LedgerClient;
+use seams::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use tonic::Code;
@@ -14,7 +15,6 @@ use tonic::transport::Channel;
 
 use super::clients::ClientContext;
 use crate::report::{NodeStatusSample, NodeTimeline};
-use crate::rng::lock;
 
 /// Time between two polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -41,7 +41,7 @@ impl StatusWatcher {
     }
 
     pub(super) fn stop(self) -> Vec<NodeTimeline> {
-        self.tracks.iter().map(|track| lock(track).clone()).collect()
+        self.tracks.iter().map(|track| track.lock().clone()).collect()
     }
 }
 
@@ -68,7 +68,7 @@ impl StatusPoller {
                     self.channel = None;
                     NodeStatusSample { at, state: NodeStatusSample::DOWN.to_owned(), ..NodeStatusSample::default() }
                 });
-            lock(&track).points.push(point);
+            track.lock().points.push(point);
         }
     }
 

@@ -9,7 +9,7 @@ mod validators;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,12 +20,12 @@ use ledger::{ClusterId, LogTime, Party};
 use node::api::Api;
 use node::integrity::Integrity;
 use node::replica::Replica;
+use seams::sync::Mutex;
 use seams::{Address, TaskGroup};
 use sequencer::{NodeId, RaftRole};
 use state::FlushSize;
 
 use crate::history::OperationId;
-use crate::rng::lock;
 use crate::sim::bugs::EnvironmentBug;
 use crate::sim::byzantine::ByzantineValidator;
 use crate::sim::clock::NodeClock;
@@ -173,7 +173,7 @@ struct ValidatorMachine {
 
 impl NodeHost {
     fn process(&self) -> MutexGuard<'_, SimNodeProcess> {
-        lock(&self.process)
+        self.process.lock()
     }
 }
 
@@ -223,7 +223,7 @@ impl SimCluster {
 
     /// Returns the ids of the nodes in service.
     pub fn nodes(&self) -> Vec<NodeId> {
-        lock(&self.0.in_service).iter().copied().collect()
+        self.0.in_service.lock().iter().copied().collect()
     }
 
     /// Returns the ids of all nodes, whether or not they are in service.
@@ -263,7 +263,7 @@ impl SimCluster {
     /// The address of a node.
     #[must_use]
     pub fn address(&self, id: NodeId) -> Address {
-        lock(&self.machine(id).address).clone()
+        self.machine(id).address.lock().clone()
     }
 
     /// Returns every address that a node can have, including the spare addresses.
@@ -274,12 +274,12 @@ impl SimCluster {
     /// Assigns a stopped node a new address for its next start.
     pub(super) fn relocate(&self, id: NodeId, address: Address) {
         assert!(self.task_group(id).is_none(), "a process keeps its address");
-        *lock(&self.machine(id).address) = address;
+        *self.machine(id).address.lock() = address;
     }
 
     /// The nodes that were replaced.
     pub(super) fn removed_nodes(&self) -> Vec<NodeId> {
-        let (in_service, spare_nodes) = (self.nodes(), lock(&self.0.spare_nodes).clone());
+        let (in_service, spare_nodes) = (self.nodes(), self.0.spare_nodes.lock().clone());
         self.all_nodes().into_iter().filter(|id| !in_service.contains(id) && !spare_nodes.contains(id)).collect()
     }
 
@@ -396,7 +396,7 @@ impl SimCluster {
 
     /// Nodes that stopped on their own and stay down, with the reasons.
     pub fn stopped_nodes(&self) -> BTreeMap<NodeId, String> {
-        lock(&self.0.stopped_nodes).clone()
+        self.0.stopped_nodes.lock().clone()
     }
 
     fn task_group(&self, id: NodeId) -> Option<TaskGroup> {
@@ -418,7 +418,7 @@ impl SimCluster {
         for id in self.nodes() {
             self.crash(id);
         }
-        lock(&self.0.in_service).clear();
+        self.0.in_service.lock().clear();
         for index in 0..self.validator_count() {
             self.crash_validator(index);
         }

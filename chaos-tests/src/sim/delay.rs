@@ -1,14 +1,14 @@
 //! Delays the responses of simulated validators.
 
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use seams::sync::Mutex;
 use seams::{BoxFuture, CallError, Duplex, Method, Service};
 use tokio::time::sleep;
 
-use crate::rng::lock;
 use crate::sim::world::Simulation;
 
 /// The range from which the delay of each response is drawn. Clones share the range.
@@ -26,11 +26,11 @@ impl ResponseDelay {
 
     /// Sets the delay; returns false if that changes nothing.
     pub(super) fn set(&self, delay: RangeInclusive<Duration>) -> bool {
-        std::mem::replace(&mut *lock(&self.delay), delay.clone()) != delay
+        std::mem::replace(&mut *self.delay.lock(), delay.clone()) != delay
     }
 
     async fn wait(&self) {
-        let delay = lock(&self.delay).clone();
+        let delay = self.delay.lock().clone();
         if !delay.end().is_zero() {
             sleep(self.world.duration_between(&delay)).await;
         }

@@ -11,16 +11,16 @@ mod corruption;
 use std::io;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
+use seams::sync::Mutex;
 use storage::{KvStore, KvVolume, LogEngine, LogOp, MetaKey, StorageFault};
 
 pub use corruption::{CorruptFile, Corruption};
 pub use kv::KvMedium;
 pub use log::LogMedium;
 
-use crate::rng::lock;
 use crate::sim::bugs::EnvironmentBug;
 use crate::sim::world::{Simulation, TraceEvent};
 
@@ -107,7 +107,7 @@ impl DiskConditions {
     }
 
     fn state(&self) -> MutexGuard<'_, DiskConditionsState> {
-        lock(&self.conditions)
+        self.conditions.lock()
     }
 
     /// Sets how long syncs of the log take from now on; returns false if that changes nothing.

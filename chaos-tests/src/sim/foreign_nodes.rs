@@ -3,13 +3,13 @@
 //! address.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use node::integrity::Integrity;
 use node::replica::{Replica, ReplicaDependencies, ReplicaFault, ReplicaOptions};
+use seams::sync::Mutex;
 use seams::{Address, Inline, TaskGroup};
 
-use crate::rng::lock;
 use crate::sim::clock::NodeClock;
 use crate::sim::disk::SimDisk;
 use crate::sim::network::{NodeIdentity, SimNetwork};
@@ -61,7 +61,7 @@ impl ForeignNodes {
         let (address, group) = (replica.peers.address.clone(), TaskGroup::new());
         self.stop_at(&address);
         let start_number = {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             state.start_count += 1;
             let start_number = state.start_count;
             state.running.insert(address.clone(), (start_number, group.clone(), disk.clone()));
@@ -99,17 +99,17 @@ impl ForeignNodes {
     }
 
     fn is_running_at(&self, address: &Address, start_number: u64) -> bool {
-        lock(&self.state).running.get(address).is_some_and(|(running, ..)| *running == start_number)
+        self.state.lock().running.get(address).is_some_and(|(running, ..)| *running == start_number)
     }
 
     /// Whether no foreign node is running.
     pub(super) fn is_empty(&self) -> bool {
-        lock(&self.state).running.is_empty()
+        self.state.lock().running.is_empty()
     }
 
     /// Whether a foreign node is running at `address`.
     pub(super) fn has_node_at(&self, address: &Address) -> bool {
-        lock(&self.state).running.contains_key(address)
+        self.state.lock().running.contains_key(address)
     }
 
     /// Cuts the power of a foreign node. Returns whether it was running.
@@ -123,7 +123,7 @@ impl ForeignNodes {
 
     /// Cuts the power of the foreign node at `address`, if there is one.
     pub(super) fn stop_at(&self, address: &Address) {
-        let Some((_, group, disk)) = lock(&self.state).running.remove(address) else { return };
+        let Some((_, group, disk)) = self.state.lock().running.remove(address) else { return };
         self.world.record(&TraceEvent::Note(&format!("the stray at {address} ends")));
         group.abort_all();
         self.network.leave(address);
@@ -131,7 +131,7 @@ impl ForeignNodes {
     }
 
     pub(super) fn stop_all(&self) {
-        let addresses: Vec<Address> = lock(&self.state).running.keys().cloned().collect();
+        let addresses: Vec<Address> = self.state.lock().running.keys().cloned().collect();
         addresses.iter().for_each(|address| self.stop_at(address));
     }
 }

@@ -1,6 +1,6 @@
 //! The governors of a simulated ledger, and the choice of which seeds have governors.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use clap::ValueEnum as _;
 use injected_bugs::{InjectedBug, is_injected};
@@ -8,9 +8,10 @@ use ledger::Party;
 use ledger::governance::{GovernanceStatus, GovernedChange, Quorum, SignedChange};
 use ledger::protocol::Protocol;
 use ledger::signature::SigningKey;
+use seams::sync::Mutex;
 use sequencer::NodeId;
 
-use crate::rng::{SeededRng, lock};
+use crate::rng::SeededRng;
 use crate::sim::byzantine::ByzantineValidator;
 use crate::sim::cluster::{ClusterOptions, ProverBehaviour, ProverKey};
 use crate::sim::options::SimulationOptions;
@@ -119,13 +120,13 @@ impl Governors {
                 signed.sign(key);
             }
         }
-        lock(&self.signed_changes).push(signed.clone());
+        self.signed_changes.lock().push(signed.clone());
         signed
     }
 
     /// Picks a random change that the governors have signed, preferring recent changes.
     pub(super) fn random_signed_change(&self) -> Option<SignedChange> {
-        let signed = lock(&self.signed_changes);
+        let signed = self.signed_changes.lock();
         let older = if self.rng.chance(600) { signed.len().saturating_sub(3) } else { 0 };
         self.rng.pick(signed.get(older..)?).cloned()
     }

@@ -7,12 +7,13 @@ mod impaired;
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::ValueEnum;
 use ledger::entry::ConfigurationChange;
 use ledger::protocol::Protocol;
+use seams::sync::Mutex;
 use seams::{Address, TaskGroup};
 use sequencer::NodeId;
 use tokio::task::JoinHandle;
@@ -20,7 +21,7 @@ use tokio::time::{Instant, sleep};
 
 pub(super) use self::sustained::WindowPlan;
 use crate::check::Property;
-use crate::rng::{SeededRng, lock};
+use crate::rng::SeededRng;
 use crate::sim::cluster::SimCluster;
 use crate::sim::disk::{CrashPoint, DiskConditions, DiskPart};
 use crate::sim::fault::SimFault;
@@ -153,7 +154,7 @@ impl SimNemesis {
             if self.skipped_faults.contains(&number) {
                 continue;
             }
-            lock(&self.schedule).push(ScheduledFault { number, started_at: self.world.now(), kind });
+            self.schedule.lock().push(ScheduledFault { number, started_at: self.world.now(), kind });
             self.world.record(&TraceEvent::Fault(&format!("{kind:?}")));
             if injector.inject(kind) {
                 self.world.count_fault(&format!("{kind:?}"));

@@ -11,12 +11,13 @@ mod stream;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
 use node::network::{LinkActivity, TrafficClass, TransferProgress};
 use relay::{SiteLinks, Topology};
+use seams::sync::Mutex;
 use seams::{Address, BoxFuture, CallError, Duplex, Method, Service, TaskGroup, Transport};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -24,7 +25,6 @@ use tokio::time::{Instant, sleep, sleep_until};
 pub(super) use self::identity::{InformedMembers, NodeIdentity};
 use crate::check::Property;
 use crate::impairments::FlowDirection;
-use crate::rng::lock;
 use crate::sim::world::{Simulation, TraceEvent};
 
 /// How long a connection attempt waits for a response.
@@ -125,7 +125,7 @@ impl SimNetwork {
     }
 
     fn state(&self) -> MutexGuard<'_, SimNetworkState> {
-        lock(&self.0.state)
+        self.0.state.lock()
     }
 
     /// Lets a process listen at an address.

@@ -3,18 +3,18 @@
 //! model replays each batch as soon as it is observed, so a violation is reported when it happens.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use ledger::Limits;
 use ledger::governance::GovernedChange;
 use node::replica::Replica;
+use seams::sync::Mutex;
 use sequencer::{Applied, NodeId};
 use state::{BatchRecord, StateFault};
 
 use crate::check::governance::GovernanceModel;
 use crate::check::replay::LogReplay;
 use crate::check::{OrderedBatch, Property, PropertyViolation};
-use crate::rng::lock;
 use crate::sim::recorder::Recorder;
 use crate::sim::world::{Simulation, TraceEvent};
 
@@ -62,8 +62,8 @@ impl Observations {
     /// The observations of a cluster that is restored from a backup of this batch.
     pub(super) fn truncated_after(&self, batch: u64) -> Self {
         let restored = Self::new(&self.world, &self.history);
-        *lock(&restored.batches) =
-            lock(&self.batches).range(..=batch).map(|(number, seen)| (*number, seen.clone())).collect();
+        *restored.batches.lock() =
+            self.batches.lock().range(..=batch).map(|(number, seen)| (*number, seen.clone())).collect();
         restored
     }
 
@@ -71,7 +71,7 @@ impl Observations {
     pub async fn follow(self, id: NodeId, replica: Replica) {
         let mut heads = replica.watch_heads();
         let mut seen = 0;
-        while !lock(&self.ignored_nodes).contains(&id) {
+        while !self.ignored_nodes.lock().contains(&id) {
             let newest = heads.borrow_and_update().batch;
             let incarnation = replica.state().registry().map(|it| *it.incarnation.as_bytes()).unwrap_or_default();
             for number in seen + 1..=newest {
@@ -98,12 +98,12 @@ impl Observations {
 
     /// Stops recording the batches of a node that is no longer honest.
     pub(super) fn ignore(&self, id: NodeId) {
-        lock(&self.ignored_nodes).insert(id);
+        self.ignored_nodes.lock().insert(id);
     }
 
     /// Compares the settings and the members that a replica has applied with those that the governors have signed.
     pub(super) fn check_governed_settings(&self, id: NodeId, replica: &Replica) {
-        let mut replay = lock(&self.replay);
+        let mut replay = self.replay.lock();
         let state = replica.state();
         let signed = state.governed_settings();
         let Some(model) = replay.governance.as_mut().filter(|it| it.has_governors() || signed.is_some()) else {
@@ -123,7 +123,7 @@ impl Observations {
 
     /// Whether the epoch of `change` has ended without the change taking effect.
     pub(super) fn was_change_skipped(&self, change: &GovernedChange) -> bool {
-        lock(&self.replay).governance.as_ref().is_some_and(|model| model.is_superseded(change))
+        self.replay.lock().governance.as_ref().is_some_and(|model| model.is_superseded(change))
     }
 
     /// Records a batch. Returns false if another replica had a different head there.
@@ -131,7 +131,7 @@ impl Observations {
         let (number, head) = (batch.head.batch, batch.head.hash());
         self.world.record(&TraceEvent::Applied { node: id, batch: number, head });
         let (expected, first_node) = {
-            let mut batches = lock(&self.batches);
+            let mut batches = self.batches.lock();
             let (first, first_node) = batches.entry(number).or_insert_with(|| (Arc::clone(batch), id));
             (first.head, *first_node)
         };
@@ -149,7 +149,7 @@ impl Observations {
 
     /// Replays the batches that have become available.
     fn replay(&self, incarnation: [u8; 16]) {
-        let mut replay = lock(&self.replay);
+        let mut replay = self.replay.lock();
         let ReplayProgress { model, governance, next_batch } = &mut *replay;
         while let (Some(replayed), Some(batch)) = (model.as_mut(), self.batch(*next_batch)) {
             if let Some(Err(message)) =
@@ -172,18 +172,18 @@ impl Observations {
     /// A batch as it was first seen.
     #[must_use]
     pub fn batch(&self, number: u64) -> Option<Arc<BatchRecord>> {
-        lock(&self.batches).get(&number).map(|(batch, _)| Arc::clone(batch))
+        self.batches.lock().get(&number).map(|(batch, _)| Arc::clone(batch))
     }
 
     /// The number of the newest batch seen, 0 if there is none.
     pub fn newest_batch(&self) -> u64 {
-        lock(&self.batches).last_key_value().map_or(0, |(batch, _)| *batch)
+        self.batches.lock().last_key_value().map_or(0, |(batch, _)| *batch)
     }
 
     /// Batches that some replica applied and that are missing or different in the final history.
     #[must_use]
     pub fn differences(&self, batches: &[Arc<BatchRecord>]) -> Vec<String> {
-        let seen = lock(&self.batches);
+        let seen = self.batches.lock();
         self.world.count_checks(Property::Acknowledgements, seen.len());
         let mut faults = Vec::new();
         for (number, (batch, id)) in seen.iter() {

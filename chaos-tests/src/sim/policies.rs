@@ -13,7 +13,6 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::check::{CheckResults, OrderedBatch, Property, policies};
 use crate::history::Operation;
 use crate::history::policies::PolicyHistory;
-use crate::rng::lock;
 use crate::sim::access::SimNodeApi;
 use crate::sim::clock::NodeClock;
 use crate::sim::cluster::{CLUSTER_NAME, SimCluster};
@@ -48,7 +47,7 @@ pub async fn run_script(world: &Simulation, network: &SimNetwork, cluster: &SimC
     if timeout(SCRIPT_TIMEOUT, select(Box::pin(script(&connection, cluster)), Box::pin(violation))).await.is_err() {
         world.violation(Property::Recovery, format!("the script is stuck at: {}", connection.describe_retries()));
     }
-    add_tallies(world, &lock(&connection.tallies));
+    add_tallies(world, &connection.tallies.lock());
     check(world, cluster, &connection.take_history());
 }
 

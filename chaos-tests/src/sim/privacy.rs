@@ -5,7 +5,7 @@
 //! while the ledger was private. Every record, output and event contains such an id.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,11 +20,12 @@ use ledger::signature::SigningKey;
 use ledger::{Limits, LogTime, Party, SettlementEvent, UnsignedPass};
 use prost::Message;
 use proto::wire;
+use seams::sync::Mutex;
 use seams::{Address, Clock};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::check::Property;
-use crate::rng::{SeededRng, lock};
+use crate::rng::SeededRng;
 use crate::sim::access::SimNodeApi;
 use crate::sim::clock::NodeClock;
 use crate::sim::cluster::SimCluster;
@@ -247,7 +248,7 @@ impl Outsider {
         let responses = Arc::clone(&self.responses);
         drop(tokio::spawn(timeout(CALL_TIMEOUT, async move {
             if let Ok(response) = call.await {
-                lock(&responses).push((name, response.encode_to_vec()));
+                responses.lock().push((name, response.encode_to_vec()));
             }
         })));
     }
@@ -261,7 +262,7 @@ impl Outsider {
         drop(tokio::spawn(timeout(STREAM_TIME, async move {
             let Ok(mut messages) = call.await else { return };
             while let Some(Ok(message)) = messages.next().await {
-                lock(&responses).push((name, message.encode_to_vec()));
+                responses.lock().push((name, message.encode_to_vec()));
             }
         })));
     }
@@ -271,7 +272,7 @@ impl Outsider {
         let batches = private_batches(&self.observations);
         let records = batches.iter().flat_map(|batch| &batch.records);
         let private: BTreeSet<&[u8]> = records.map(|record| record.transaction.as_bytes().as_slice()).collect();
-        let responses = lock(&self.responses);
+        let responses = self.responses.lock();
         self.world.count_checks(Property::Privacy, if private.is_empty() { 0 } else { responses.len() });
         let leaking = responses.iter().filter(|(_, response)| response.windows(32).any(|id| private.contains(id)));
         for name in leaking.map(|(name, _)| name).collect::<BTreeSet<_>>() {

@@ -6,7 +6,7 @@
 mod setup;
 
 use std::io::Read;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use borsh::from_slice;
@@ -16,6 +16,7 @@ use client::LedgerApi;
 use ledger::batch::BatchRecord;
 use ledger::{Limits, Party, RecordedOutcome, Rejection};
 use prover::attester::{Attester, AttesterDependencies, AttesterMetrics};
+use seams::sync::Mutex;
 use seams::{Address, TaskGroup};
 use sequencer::NodeId;
 use state::{Alarm, ProofProgress};
@@ -23,7 +24,6 @@ use tokio::time::{Instant, sleep};
 
 pub use self::setup::ProverSetup;
 use crate::check::{Property, attestations};
-use crate::rng::lock;
 use crate::sim::access::SimNodeApi;
 use crate::sim::bugs::EnvironmentBug;
 use crate::sim::byzantine::ByzantineProver;
@@ -114,12 +114,12 @@ impl Provers {
     /// Starts a prover unless it already runs.
     pub async fn start(&self, index: usize) {
         let ProversInner { world, network, cluster, machines, .. } = &*self.0;
-        let Some(machine) = machines.get(index).filter(|machine| lock(&machine.running).is_none()) else { return };
+        let Some(machine) = machines.get(index).filter(|machine| machine.running.lock().is_none()) else { return };
         world.record(&TraceEvent::Started(&machine.address));
         if machine.behaviour == ProverBehaviour::Byzantine {
             let group = TaskGroup::new();
             drop(group.spawn(self.byzantine_prover(machine).run()));
-            *lock(&machine.running) = Some(SimProverProcess { group, attester: None });
+            *machine.running.lock() = Some(SimProverProcess { group, attester: None });
             return;
         }
         let node = |id: NodeId| -> (String, Arc<dyn LedgerApi>) {
@@ -136,7 +136,7 @@ impl Provers {
             };
             (name, Arc::new(node_api))
         };
-        let setup = lock(&machine.setup).clone();
+        let setup = machine.setup.lock().clone();
         let dependencies = AttesterDependencies {
             // This includes the spare nodes, which may replace other nodes.
             nodes: cluster.all_nodes().into_iter().map(node).collect(),
@@ -149,7 +149,7 @@ impl Provers {
         let group = TaskGroup::new();
         let started = group.spawn(async move { Attester::start(setup.options, dependencies) }).await;
         match started {
-            Ok(Ok(attester)) => *lock(&machine.running) = Some(SimProverProcess { group, attester: Some(attester) }),
+            Ok(Ok(attester)) => *machine.running.lock() = Some(SimProverProcess { group, attester: Some(attester) }),
             other => world.violation(Property::Recovery, format!("a prover does not start: {other:?}")),
         }
     }
@@ -157,7 +157,7 @@ impl Provers {
     /// Kills a prover immediately. Returns false if it was not running.
     pub fn crash(&self, index: usize) -> bool {
         let Some(machine) = self.0.machines.get(index) else { return false };
-        let Some(SimProverProcess { group, .. }) = lock(&machine.running).take() else { return false };
+        let Some(SimProverProcess { group, .. }) = machine.running.lock().take() else { return false };
         self.0.world.record(&TraceEvent::Crashed(&machine.address));
         group.abort_all();
         true
@@ -177,7 +177,7 @@ impl Provers {
     }
 
     fn task_group(&self, index: usize) -> Option<TaskGroup> {
-        let running = lock(&self.0.machines.get(index)?.running);
+        let running = self.0.machines.get(index)?.running.lock();
         running.as_ref().map(|process| process.group.clone())
     }
 
@@ -212,7 +212,7 @@ impl Provers {
             client,
             rng: world.fork(),
             honest_prover: honest,
-            key: lock(&machine.setup).options.key.clone(),
+            key: machine.setup.lock().options.key.clone(),
         }
     }
 
@@ -294,7 +294,7 @@ impl Provers {
     /// Returns a replay that resumes from the prover's newest checkpoint. An audit starts there if the first batches
     /// are pruned.
     fn replay_from_newest_checkpoint(&self, machine: &ProverHost) -> Option<Replay> {
-        let file = lock(&machine.running).as_ref()?.attester.as_ref()?.newest_checkpoint();
+        let file = machine.running.lock().as_ref()?.attester.as_ref()?.newest_checkpoint();
         let mut bytes = Vec::new();
         file.ok()??.read_to_end(&mut bytes).ok()?;
         ReplayCheckpoint::from_bytes(&bytes)
@@ -348,11 +348,11 @@ impl Provers {
 
 impl ProverHost {
     fn party(&self) -> Party {
-        lock(&self.setup).options.key.party()
+        self.setup.lock().options.key.party()
     }
 
     fn metrics(&self) -> Option<AttesterMetrics> {
-        Some(lock(&self.running).as_ref()?.attester.as_ref()?.metrics())
+        Some(self.running.lock().as_ref()?.attester.as_ref()?.metrics())
     }
 }
 

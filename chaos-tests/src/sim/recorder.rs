@@ -3,16 +3,16 @@
 //! of the whole log repeats these checks.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use ledger::{OutcomeRecord, Sequence, TransactionId};
 use proto::convert::Decision;
+use seams::sync::Mutex;
 
 use crate::check::Property;
 use crate::check::order::find_contradiction;
 use crate::history::{ClientCall, ConsistencyLevel, Journal, Operation, OperationId, ReadResult, ReportedOutcome};
-use crate::rng::lock;
 use crate::sim::world::{Simulation, TraceEvent};
 
 /// All calls of all clients. Clones share the journal.
@@ -54,13 +54,13 @@ impl Recorder {
 
     /// All calls so far.
     pub fn operations(&self) -> Vec<Operation> {
-        lock(&self.journal).operations().to_vec()
+        self.journal.lock().operations().to_vec()
     }
 
     /// The current state of one call.
     #[must_use]
     pub fn call(&self, ticket: OperationId) -> Option<ClientCall> {
-        lock(&self.journal).operation(ticket).map(|operation| operation.call.clone())
+        self.journal.lock().operation(ticket).map(|operation| operation.call.clone())
     }
 
     /// Records that a client begins a call.
@@ -70,15 +70,15 @@ impl Recorder {
             ClientCall::Read { party, level, .. } => format!("{level:?} read of {party:?}"),
         };
         self.world.record(&TraceEvent::Invoked { client, operation: &operation });
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let size = state.log_size;
         state.log_size_at_invocation.push(size);
-        lock(&self.journal).invoke(client, self.world.now(), call)
+        self.journal.lock().invoke(client, self.world.now(), call)
     }
 
     /// Records the final log position and outcome of a transaction.
     pub(super) fn record_sequenced(&self, record: &OutcomeRecord) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let violation =
             state.reported_outcomes.get(&record.transaction).and_then(|reported| find_contradiction(reported, record));
         state.sequenced_outcomes.insert(record.transaction, record.clone());
@@ -95,7 +95,7 @@ impl Recorder {
     /// Checks that a response is not older than what any client knew when the call began. `size` is the log length that
     /// the response reflects.
     fn check_real_time(&self, ticket: OperationId, size: Sequence) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let size_at_invocation = state.log_size_at_invocation.get(ticket.index()).copied().unwrap_or_default();
         state.log_size = state.log_size.max(size);
         drop(state);
@@ -111,7 +111,7 @@ impl Recorder {
     fn check_outcome(&self, ticket: OperationId, reported: &ReportedOutcome) {
         let Some(record) = reported.record() else { return };
         self.check_real_time(ticket, record.sequence.plus(1));
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let violation =
             state.sequenced_outcomes.get(&record.transaction).and_then(|ordered| find_contradiction(reported, ordered));
         state.reported_outcomes.insert(record.transaction, reported.clone());
@@ -123,7 +123,7 @@ impl Recorder {
     pub fn record_outcomes(&self, client: u64, ticket: OperationId, outcomes: &[Option<ReportedOutcome>]) -> bool {
         self.world.record(&TraceEvent::Responded { client, response: &format!("{outcomes:?}") });
         outcomes.iter().flatten().for_each(|reported| self.check_outcome(ticket, reported));
-        let is_complete = lock(&self.journal).record_outcomes(ticket, self.world.now(), outcomes);
+        let is_complete = self.journal.lock().record_outcomes(ticket, self.world.now(), outcomes);
         is_complete.unwrap_or_else(|contradiction| {
             self.world.violation(Property::Acknowledgements, contradiction.to_string());
             false
@@ -138,11 +138,11 @@ impl Recorder {
         if let Some(ClientCall::Read { level: ConsistencyLevel::Linearizable, .. }) = self.call(ticket) {
             self.check_real_time(ticket, result.head.size);
         }
-        lock(&self.journal).record_read(ticket, self.world.now(), result);
+        self.journal.lock().record_read(ticket, self.world.now(), result);
     }
 
     /// Returns the submissions in which at least one transaction still has an unknown outcome.
     pub fn unresolved_submissions(&self) -> Vec<(OperationId, Vec<Bytes>)> {
-        lock(&self.journal).unresolved_submissions()
+        self.journal.lock().unresolved_submissions()
     }
 }

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use ledger::entry::KEEP_HISTORY_MS_MIN;
 use ledger::protocol::Protocol;
 use ledger::signature::{SigningKey, verifying_once};
+use seams::sync::Mutex;
 use seams::{Address, Clock as _};
 use sequencer::NodeId;
 use serde_json::json;
@@ -19,7 +20,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::check::{CheckResults, Property, PropertyViolation, order, registers};
 use crate::history::{Journal, Operation};
-use crate::rng::{SeededRng, lock};
+use crate::rng::SeededRng;
 use crate::sim::archive;
 use crate::sim::byzantine::ByzantineValidator;
 use crate::sim::client::SimClient;
@@ -127,7 +128,7 @@ impl SeedReport {
             batches: 0,
             compacted_logs: 0,
             stopped_nodes: BTreeMap::new(),
-            schedule: std::mem::take(&mut *lock(&artifacts.schedule)),
+            schedule: std::mem::take(&mut *artifacts.schedule.lock()),
             first_violation_at: world.first_violation_at(),
             findings: world.findings(),
             undecided_reason: world.undecided_reason(),
@@ -232,7 +233,7 @@ pub fn simulate_with_history(options: &SimulationOptions) -> (SeedReport, Vec<Op
     for panic in crate::sim::panics::take() {
         report.findings.record_violation(Property::NoUnexpectedExits, format!("panic: {panic}"));
     }
-    let journal = std::mem::take(&mut *lock(&artifacts.journal));
+    let journal = std::mem::take(&mut *artifacts.journal.lock());
     (report, journal.into_operations())
 }
 

@@ -1,7 +1,7 @@
 //! Connects the traders who swap (`workload/swaps.rs`) to a simulated cluster and its history.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,11 +9,11 @@ use client::{Client, ClientBuilder};
 use ledger::{Limits, Rejection, Sequence, TransactionId};
 use proto::convert::{Answer, Decision};
 use seams::Address;
+use seams::sync::Mutex;
 
 use crate::check::{CheckResults, Property};
 use crate::history::{ClientCall, OperationId};
 use crate::recording::{RecordingNode, SubmissionJournal};
-use crate::rng::lock;
 use crate::sim::access::SimNodeApi;
 use crate::sim::clock::NodeClock;
 use crate::sim::cluster::SimCluster;
@@ -40,11 +40,11 @@ impl SubmissionJournal for ClientJournal {
         let ids: Vec<TransactionId> = decode_transactions(members).iter().map(client::SignedTransaction::id).collect();
         let Some(first) = ids.first().copied() else { return };
         let call = ClientCall::Submission { members: members.to_vec(), ids, responses: vec![None; members.len()] };
-        lock(&self.tickets).entry(first).or_insert_with(|| self.history.invoke(self.client_id, call));
+        self.tickets.lock().entry(first).or_insert_with(|| self.history.invoke(self.client_id, call));
     }
 
     fn record_response(&self, responses: &[Answer]) {
-        let Some(ticket) = responses.first().and_then(|first| lock(&self.tickets).get(&first.transaction).copied())
+        let Some(ticket) = responses.first().and_then(|first| self.tickets.lock().get(&first.transaction).copied())
         else {
             return;
         };

@@ -7,15 +7,16 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
 use std::ops::Deref;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use seams::sync::Mutex;
 use seams::{Address, Method};
 use sequencer::NodeId;
 use tokio::time::Instant;
 
 use crate::check::{CheckResults, Property, PropertyViolation};
-use crate::rng::{SeededRng, lock};
+use crate::rng::SeededRng;
 
 /// An event in the trace.
 #[derive(Debug)]
@@ -203,7 +204,7 @@ impl Simulation {
     /// Adds an event to the trace.
     pub fn record(&self, event: &TraceEvent<'_>) {
         let now = self.now().as_micros();
-        let mut trace = lock(&self.0.trace);
+        let mut trace = self.0.trace.lock();
         let EventTrace { hasher, unhashed_text, events, prints_events, .. } = &mut *trace;
         let from = unhashed_text.len();
         writeln!(unhashed_text, "{now:>10} {event}").expect("writing to a string cannot fail");
@@ -221,37 +222,37 @@ impl Simulation {
     /// effect do not count.
     pub fn count_fault(&self, description: &str) {
         self.record(&TraceEvent::Note(&format!("{description} strikes")));
-        lock(&self.0.trace).fault_count += 1;
+        self.0.trace.lock().fault_count += 1;
     }
 
     /// Counts a notable event, such as an action by the governors or the attacker, so that tests can confirm that a run
     /// exercised it.
     pub fn tally(&self, label: &'static str) {
         self.record(&TraceEvent::Note(label));
-        *lock(&self.0.tallies).entry(label).or_default() += 1;
+        *self.0.tallies.lock().entry(label).or_default() += 1;
     }
 
     /// Returns the event counts that [`Self::tally`] has recorded so far.
     pub fn tallies(&self) -> BTreeMap<&'static str, u64> {
-        lock(&self.0.tallies).clone()
+        self.0.tallies.lock().clone()
     }
 
     /// Adds `count` to the number of checks of `property`.
     pub fn count_checks(&self, property: Property, count: usize) {
-        lock(&self.0.findings).count_checks(property, count);
+        self.0.findings.lock().count_checks(property, count);
     }
 
     /// Records a violation by the simulated system.
     pub fn violation(&self, property: Property, message: impl Into<String>) {
         let violation = PropertyViolation::new(property, message);
         self.report_violation(&violation);
-        lock(&self.0.findings).record_violation(violation.property, violation.description);
+        self.0.findings.lock().record_violation(violation.property, violation.description);
     }
 
     /// Adds the findings of a check.
     pub fn add_findings(&self, findings: CheckResults) {
         findings.violations().iter().for_each(|violation| self.report_violation(violation));
-        lock(&self.0.findings).extend(findings);
+        self.0.findings.lock().extend(findings);
     }
 
     fn report_violation(&self, violation: &PropertyViolation) {
@@ -277,19 +278,19 @@ impl Simulation {
 
     /// The findings so far.
     pub fn findings(&self) -> CheckResults {
-        lock(&self.0.findings).clone()
+        self.0.findings.lock().clone()
     }
 
     /// A hash over all events so far, and their number.
     pub fn trace_digest(&self) -> (String, u64) {
-        let trace = lock(&self.0.trace);
+        let trace = self.0.trace.lock();
         let hash = trace.hasher.clone().update(trace.unhashed_text.as_bytes()).finalize();
         (hash.to_hex().to_string(), trace.events)
     }
 
     /// Number of faults so far that had an effect.
     pub fn fault_count(&self) -> u64 {
-        lock(&self.0.trace).fault_count
+        self.0.trace.lock().fault_count
     }
 }
 

@@ -6,19 +6,20 @@
 mod mirror;
 mod writers;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use client::settle::{Account, Asset, Error, ErrorKind, Ledger};
 use client::{ClientBuilder, Key};
 use futures::future::{join_all, try_join_all};
 use seams::TaskGroup;
+use seams::sync::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use crate::check::{CheckResults, Property};
-use crate::rng::{SeededRng, lock};
+use crate::rng::SeededRng;
 use mirror::BalanceMirror;
 use writers::{WriteKind, Writers};
 
@@ -85,16 +86,16 @@ impl Bookkeeping {
     /// have ended.
     pub(crate) async fn finish(mut self, findings: &mut CheckResults) -> Vec<ErrorKind> {
         self.firm.is_stopping.store(true, Ordering::Relaxed);
-        *lock(&self.firm.last_error) = "no call has failed since".to_owned();
+        *self.firm.last_error.lock() = "no call has failed since".to_owned();
         findings.count_checks(Property::Recovery, 1);
         if !matches!(timeout(RECOVERY_TIMEOUT, &mut self.task).await, Ok(Ok(()))) {
-            let cause = lock(&self.firm.last_error);
+            let cause = self.firm.last_error.lock();
             findings.record_violation(
                 Property::Recovery,
                 format!("the books are not complete {RECOVERY_TIMEOUT:?} after the last fault: {cause}"),
             );
         }
-        let mirror = std::mem::take(&mut *lock(&self.firm.mirror));
+        let mirror = std::mem::take(&mut *self.firm.mirror.lock());
         findings.extend(mirror.findings);
         mirror.reset_causes
     }
@@ -165,7 +166,7 @@ impl Firm {
 
     async fn pause_after(&self, result: anyhow::Result<()>) {
         if let Err(error) = result {
-            *lock(&self.last_error) = format!("{error:#}");
+            *self.last_error.lock() = format!("{error:#}");
         }
         sleep(self.rng.duration_between(&THINK_TIME)).await;
     }

@@ -2,7 +2,7 @@
 //! open proposals.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ledger::check::LedgerIdentity;
@@ -14,6 +14,7 @@ use ledger::{
     Allocation, AssetType, Contract, Head, Intent, Origin, Party, Position, Quantity, RecordedOutcome, Rejection,
     Sequence, Terms, TermsAction, Transaction, TransactionId,
 };
+use seams::sync::Mutex;
 
 use seams::Clock;
 
@@ -141,10 +142,6 @@ impl WorkloadMarket {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, MarketState> {
-        lock(&self.state)
-    }
-
     /// Picks a random trading party.
     ///
     /// # Panics
@@ -186,17 +183,17 @@ impl WorkloadMarket {
     /// The last known position of a random register.
     pub(super) fn random_register(&self) -> Option<(Origin, Position)> {
         let party = self.rng.pick(&self.registers)?.party();
-        self.state().contended_positions.get(&party).copied()
+        self.state.lock().contended_positions.get(&party).copied()
     }
 
     /// The last known hot position.
     pub(super) fn hot_position(&self) -> Option<(Origin, Position)> {
-        self.state().contended_positions.get(&self.hot_key.party()).copied()
+        self.state.lock().contended_positions.get(&self.hot_key.party()).copied()
     }
 
     /// Records a transaction that competes for a contended position, and the position that it would create.
     pub(super) fn record_competitor(&self, id: TransactionId, created: Position) {
-        self.state().competing_outputs.insert(id, created);
+        self.state.lock().competing_outputs.insert(id, created);
     }
 
     /// How many transactions the last seen head covers.
@@ -212,7 +209,7 @@ impl WorkloadMarket {
     /// Picks a known position, which may already be spent. In 3 of 10 cases it stays in the list, so that another
     /// client also tries to spend it.
     pub(super) fn random_position(&self) -> Option<(Origin, Position)> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let found = *self.rng.pick(&state.positions)?;
         if self.rng.chance(700) {
             state.positions.retain(|other| other.0 != found.0);
@@ -222,14 +219,14 @@ impl WorkloadMarket {
 
     /// The newest known position of this owner and asset.
     pub(super) fn position_of(&self, owner: &Party, asset: &AssetType) -> Option<(Origin, Position)> {
-        let state = self.state();
+        let state = self.state.lock();
         let mut newest_first = state.positions.iter().rev();
         newest_first.find(|(_, position)| position.owner == *owner && position.asset == *asset).copied()
     }
 
     /// Picks a known proposal, which may no longer be open.
     pub(super) fn random_proposal(&self) -> Option<FundedTerms> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let found = self.rng.pick(&state.proposals)?.clone();
         if self.rng.chance(700) {
             state.proposals.retain(|other| other.origin != found.origin);
@@ -238,14 +235,14 @@ impl WorkloadMarket {
     }
 
     pub(super) fn next_nonce(&self) -> u64 {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.nonce += 1;
         state.nonce
     }
 
     /// Returns `terms`, or sometimes the previous terms, which may have settled already.
     pub(super) fn maybe_repeat(&self, terms: Terms) -> Terms {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         match state.last_terms.take().filter(|_| terms.nonce.is_multiple_of(3)) {
             Some(last) => last,
             None => state.last_terms.insert(terms).clone(),
@@ -253,13 +250,13 @@ impl WorkloadMarket {
     }
 
     pub(super) fn last_seen_head(&self) -> Option<SeenHead> {
-        self.state().last_seen_head
+        self.state.lock().last_seen_head
     }
 
     /// Records a head that a client has observed.
     pub fn observe_head(&self, head: &Head) {
         if head.size >= self.head_size_min {
-            self.state().last_seen_head = Some(SeenHead { size: head.size, log_root: head.log_root });
+            self.state.lock().last_seen_head = Some(SeenHead { size: head.size, log_root: head.log_root });
         }
     }
 
@@ -284,7 +281,7 @@ impl WorkloadMarket {
 
     /// Updates the last known contended position, from the winner itself or from a loser that names it.
     fn update_contended(&self, member: &Transaction, outcome: &RecordedOutcome) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let (winner, created) = match outcome {
             RecordedOutcome::Committed { .. } => (member.id(), first_position(member)),
             RecordedOutcome::Rejected(Rejection::InputSpent { winner, .. }) => {
@@ -309,7 +306,7 @@ impl WorkloadMarket {
     }
 
     fn record_output(&self, origin: Origin, contract: &Contract, terms: Option<&Terms>) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         match (contract, terms) {
             (Contract::Position(position), _) if self.is_contended(&position.owner) => {}
             (Contract::Position(position), _) => state.positions.push((origin, *position)),

@@ -25,7 +25,6 @@ use tokio::time::{sleep, timeout};
 
 use crate::check::{CheckResults, Property};
 use crate::history::policies::PolicyHistory;
-use crate::rng::lock;
 use accounts::Trader;
 pub(crate) use connection::{PolicyConnection, PolicyEnvironment};
 pub(crate) use owner::{Owner, OwnerStep};
@@ -90,7 +89,7 @@ impl PolicyWorkload {
 
     /// How often each kind of step has completed.
     pub(crate) fn tallies(&self) -> BTreeMap<&'static str, u64> {
-        lock(&self.connection.tallies).clone()
+        self.connection.tallies.lock().clone()
     }
 
     /// Takes the history. Call it only after reading the log, because the SDK submits in the background.
@@ -117,7 +116,7 @@ async fn keep_trying_old_keys(connection: Arc<PolicyConnection>) {
     while connection.is_running() {
         sleep(connection.rng.duration_between(&THINK_TIME) / 2).await;
         let keys = {
-            let used = lock(&connection.used_keys);
+            let used = connection.used_keys.lock();
             let skipped = if connection.rng.chance(600) { used.len().saturating_sub(4) } else { 0 };
             connection.rng.pick(&used[skipped..]).cloned()
         };

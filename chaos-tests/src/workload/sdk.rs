@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::check::{CheckResults, Property};
 use crate::history::sdk::SdkCall;
-use crate::rng::{SeededRng, lock};
+use crate::rng::SeededRng;
 pub(crate) use faults::ClientFault;
 pub(crate) use pool::{CALL_TIMEOUT, DriverEnvironment, RunningDriver, SPARE_HOST};
 use pool::{ClientPool, HOSTS, RETRY_PAUSE};
@@ -120,7 +120,7 @@ impl SdkApplications {
             findings.record_violation(Property::Recovery, message);
         }
         pool.shut_down();
-        lock(&pool.calls).clone()
+        pool.calls.lock().clone()
     }
 }
 

@@ -7,7 +7,7 @@
 mod books;
 mod cheat;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -15,10 +15,11 @@ use client::strategy::{JointSwaps, Strategy, StrategyOptions, SwapOptions, Swapp
 use client::{Client, Key, SwapAcceptance, SwapOffer};
 use futures::future::{join, join_all};
 use ledger::{AssetType, Body, Leg, Party, Quantity, Sequence, SettlementReference, Terms};
+use seams::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use crate::check::{CheckResults, Property};
-use crate::rng::{SeededRng, lock};
+use crate::rng::SeededRng;
 use books::SwapBooks;
 use cheat::CheatingCounterparty;
 
@@ -123,7 +124,7 @@ impl SwapTraders {
             Leg { payer: *payer, receiver: *receiver, asset: *asset, quantity }
         };
         let terms = Terms { legs: payments.map(leg).collect(), nonce: self.rng.next_u64() };
-        lock(&self.books).record_agreement(&terms);
+        self.books.lock().record_agreement(&terms);
         terms
     }
 
@@ -132,7 +133,7 @@ impl SwapTraders {
         let number = if terms.nonce.is_multiple_of(16) { terms.nonce % 3 } else { terms.nonce };
         let reference: SettlementReference =
             format!("S-{number}").parse().expect("a letter and digits are a reference");
-        lock(&self.books).record_reference(terms, party, reference.clone());
+        self.books.lock().record_reference(terms, party, reference.clone());
         reference
     }
 
@@ -155,7 +156,7 @@ impl SwapTraders {
             Some((!abandons).then_some(open)?.settle(&acceptance).ok()?.await)
         };
         let (accepted, submitted) = join(accepted, submitted).await;
-        let mut books = lock(&self.books);
+        let mut books = self.books.lock();
         for result in submitted.iter().chain([&accepted]) {
             books.record_result(terms, Some(acceptance.transaction()), result.as_ref());
         }
@@ -169,7 +170,7 @@ impl SwapTraders {
         let Some(acceptance) = self.cheater.respond(&context, open.offer(), &self.rng) else { return };
         if let Ok(submitted) = open.settle(&acceptance) {
             let result = submitted.await;
-            lock(&self.books).record_result(&terms, Some(acceptance.transaction()), result.as_ref());
+            self.books.lock().record_result(&terms, Some(acceptance.transaction()), result.as_ref());
         }
     }
 
@@ -186,7 +187,7 @@ impl SwapTraders {
         }
         for (settlement, terms) in pending {
             let result = settlement.await.map_err(|fault| fault.reason);
-            lock(&self.books).record_result(&terms, None, result.as_ref());
+            self.books.lock().record_result(&terms, None, result.as_ref());
         }
     }
 
@@ -220,6 +221,6 @@ impl SwapTraders {
     /// Compares the traders' records with the committed transactions. Transactions at or after log position `log_size`
     /// may have been resubmitted after the run, so they do not contradict a reported failure.
     pub(crate) fn check(&self, committed: &[(Sequence, Body)], log_size: Sequence, findings: &mut CheckResults) {
-        lock(&self.books).check(committed, log_size, findings);
+        self.books.lock().check(committed, log_size, findings);
     }
 }

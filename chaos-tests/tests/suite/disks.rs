@@ -1,11 +1,12 @@
 //! Tests that simulated disks preserve synced writes, and lose only data that a real disk may lose.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use chaos_tests::sim::disk::{CorruptFile, Corruption, CrashPoint, DiskPart, SimDisk};
 use chaos_tests::sim::world::Simulation;
+use seams::sync::Mutex;
 use storage::{KvChanges, KvStore, LogBatch, LogEngine, MetaKey, StorageFault, Table, WriteOptions, conformance};
 
 /// Returns disks by name. A name that was used before returns the same disk, with its content.
@@ -13,7 +14,7 @@ fn disks() -> impl Fn(&str) -> SimDisk {
     let world = Simulation::new(1, false);
     let disks: Mutex<BTreeMap<String, SimDisk>> = Mutex::default();
     move |name| {
-        let mut disks = disks.lock().unwrap();
+        let mut disks = disks.lock();
         disks.entry(name.to_owned()).or_insert_with(|| SimDisk::new(&world, name, None)).clone()
     }
 }

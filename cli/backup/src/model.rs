@@ -11,11 +11,12 @@ mod clusters;
 mod storage;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use ledger::Head;
 use seams::Clock;
+use seams::sync::Mutex;
 use tokio::task::{JoinHandle, LocalSet, spawn_local};
 use tokio::time::{Instant, sleep};
 
@@ -76,7 +77,7 @@ struct SharedSimulation(Arc<Mutex<BackupSimulation>>);
 
 impl SharedSimulation {
     fn get(&self) -> MutexGuard<'_, BackupSimulation> {
-        self.0.lock().unwrap()
+        self.0.lock()
     }
 }
 

@@ -7,10 +7,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
+use seams::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::report::{Latency, OfferedLoad, Report, SecondMetrics, u64_to_f64};
@@ -103,7 +104,7 @@ impl Meter {
     pub fn record_rejection(&self, rejection: &ledger::Rejection) {
         self.parent.iter().for_each(|parent| parent.record_rejection(rejection));
         let name = format!("{} {}", rejection.code(), rejection.name());
-        *self.lock().rejected.entry(name).or_default() += 1;
+        *self.state.lock().rejected.entry(name).or_default() += 1;
     }
 
     /// Counts a transaction that no node accepted.
@@ -124,7 +125,7 @@ impl Meter {
 
     /// The latency of settlements so far.
     pub fn settlement_latency(&self) -> Latency {
-        percentiles(&self.lock().total.settlement_latency)
+        percentiles(&self.state.lock().total.settlement_latency)
     }
 
     /// Returns the settlement latencies for each period of `period_seconds`, grouped by completion time.
@@ -135,12 +136,12 @@ impl Meter {
             seconds.iter().for_each(|second| all += &second.settlement_latency);
             percentiles(&all)
         };
-        self.lock().per_second.chunks(period_seconds.max(1)).map(merged).collect()
+        self.state.lock().per_second.chunks(period_seconds.max(1)).map(merged).collect()
     }
 
     /// Writes the measurements into `report`. `seconds` is the measured duration, from which rates are computed.
     pub fn fill_report(&self, report: &mut Report, seconds: f64) {
-        let state = self.lock();
+        let state = self.state.lock();
         let counts = &state.total;
         let per_second = |count: u64| if seconds > 0.0 { u64_to_f64(count) / seconds } else { 0.0 };
         report.seconds = seconds;
@@ -186,7 +187,7 @@ impl Meter {
 
     /// The metrics of each second.
     pub fn timeline(&self) -> Vec<SecondMetrics> {
-        self.lock().per_second.iter().map(Counts::metrics).collect()
+        self.state.lock().per_second.iter().map(Counts::metrics).collect()
     }
 
     /// Returns the index of the window's second that contains `at`, or `None` if `at` is outside the window.
@@ -201,7 +202,7 @@ impl Meter {
     /// window.
     fn update_counts(&self, at: Instant, add: impl Fn(&mut Counts)) {
         if let Some(second) = self.second(at) {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             add(&mut state.total);
             add(state.second(second));
         }
@@ -213,17 +214,13 @@ impl Meter {
         let now = Instant::now();
         let micros = now.saturating_duration_since(started_at).as_micros();
         let latency = u64::try_from(micros).unwrap_or(LATENCY_MICROS_MAX).min(LATENCY_MICROS_MAX);
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if self.second(started_at).is_some() {
             histogram(&mut state.total).saturating_record(latency);
         }
         if let Some(second) = self.second(now) {
             histogram(state.second(second)).saturating_record(latency);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, MeterState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -2,13 +2,14 @@
 //! are verified against the evidence, without a solver.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use checker::Replay;
 use client::{AuditOptions, Client, Consistency, TrustedNodes};
 use futures::StreamExt;
 use ledger::{LogTime, Party};
+use seams::sync::Mutex;
 use seams::{Clock, SystemClock};
 use tokio::time::{Instant, sleep};
 
@@ -24,7 +25,7 @@ pub struct AttestationTimes(Arc<Mutex<BTreeMap<u64, u64>>>);
 
 impl AttestationTimes {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records attestations as they arrive. Runs until it is dropped or aborted.

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use client::settle::{self, Account, Amount, Asset, Ledger, Trade};
 use client::verdict::FixedKeys;
 use client::{Key, TlsFiles, TlsOwnFiles};
 use futures::FutureExt;
+use seams::sync::Mutex;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -58,12 +59,12 @@ impl Driver {
         match request.text("op")? {
             "connect" => {
                 let connection = Connection::new(connect(request).boxed().await?);
-                *lock(&self.connection) = Some(connection);
+                *self.connection.lock() = Some(connection);
                 Ok(Value::Null)
             }
             "verify_proof" => verify_proof(request),
             operation => {
-                let connection = lock(&self.connection).clone();
+                let connection = self.connection.lock().clone();
                 let connection = connection.ok_or_else(|| Failure::driver("send `connect` first".to_owned()))?;
                 connection.call_ledger(operation, request).boxed().await
             }
@@ -176,14 +177,14 @@ impl Connection {
         } else {
             self.ledger.account(key()?).await?
         };
-        lock(&self.accounts).insert(request.get("account")?, account.clone());
+        self.accounts.lock().insert(request.get("account")?, account.clone());
         Ok(account)
     }
 
     /// Returns the account that the request names, configured with the request's time limits.
     fn account(&self, request: Fields<'_>) -> Result<Account, Failure> {
         let name = request.text("account")?;
-        let account = lock(&self.accounts).get(name).cloned();
+        let account = self.accounts.lock().get(name).cloned();
         let mut account = account.ok_or_else(|| Failure::driver(format!("open the account {name} first")))?;
         if let Some(since_epoch) = request.millis("not_after_ms")? {
             account = account.not_after(UNIX_EPOCH + since_epoch);
@@ -197,13 +198,13 @@ impl Connection {
     async fn load_asset(&self, id: &str) -> Result<Asset, Failure> {
         let asset = self.ledger.asset(id).await?;
         if asset.decimals().is_some() {
-            lock(&self.assets).insert(id.to_owned(), asset.clone());
+            self.assets.lock().insert(id.to_owned(), asset.clone());
         }
         Ok(asset)
     }
 
     async fn asset(&self, id: &str) -> Result<Asset, Failure> {
-        let loaded = lock(&self.assets).get(id).cloned();
+        let loaded = self.assets.lock().get(id).cloned();
         match loaded {
             Some(asset) => Ok(asset),
             None => self.load_asset(id).await,
@@ -288,8 +289,4 @@ fn verify_proof(request: Fields<'_>) -> Response {
     let keys = keys.map_err(|fault| Failure::driver(format!("invalid field provers: {fault}")))?;
     let mut trusted = FixedKeys::new(request.parsed("trusted")?).with_provers(keys, provers.len());
     Ok(settlement_json(&settle::verify_proof(&proof, &mut trusted)?))
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::process::{Command, ExitStatus, Stdio};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use rustix::process::{Pid, Signal, kill_process};
+use seams::sync::Mutex;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::driver::lock;
 use crate::protocol::{Response, ResponseLine};
 
 /// The callers that wait for a response, by request id, or the reason why there will be no more responses.
@@ -66,10 +66,10 @@ impl DriverProcess {
         let (requests, callers) = (self.requests.clone(), Arc::clone(&self.callers));
         async move {
             let (caller, response) = oneshot::channel();
-            lock(&callers).as_mut().map_err(|reason| reason.clone())?.insert(id, caller);
+            callers.lock().as_mut().map_err(|reason| reason.clone())?.insert(id, caller);
             requests.send(format!("{request}\n")).await.map_err(|_closed| NoResponse::Exited)?;
             drop(requests);
-            response.await.map_err(|_dropped| lock(&callers).as_ref().err().cloned().unwrap_or(NoResponse::Exited))
+            response.await.map_err(|_dropped| callers.lock().as_ref().err().cloned().unwrap_or(NoResponse::Exited))
         }
     }
 
@@ -117,12 +117,12 @@ async fn read_responses(output: ChildStdout, callers: Arc<Callers>) {
             break NoResponse::InvalidLine(String::from_utf8_lossy(&line).into_owned());
         }
     };
-    *lock(&callers) = Err(reason);
+    *callers.lock() = Err(reason);
 }
 
 fn deliver(line: &[u8], callers: &Callers) -> Option<()> {
     let ResponseLine { id, response } = serde_json::from_slice(line).ok()?;
-    let caller = lock(callers).as_mut().ok()?.remove(&id)?;
+    let caller = callers.lock().as_mut().ok()?.remove(&id)?;
     // the call may have been dropped
     drop(caller.send(response));
     Some(())

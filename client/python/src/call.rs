@@ -1,16 +1,16 @@
 //! Asynchronous operations that Python starts, and a blocking wait for their results.
 
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{AbortHandle, BoxFuture, abortable};
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
+use seams::sync::{Condvar, Mutex};
 
 use crate::failure::{Failure, Fallible};
-use crate::lock;
 use crate::runtime::{self, ProcessBound};
 
 /// Converts a result on the Python thread that receives it.
@@ -47,7 +47,7 @@ impl Call {
     }
 
     pub(crate) fn take(&self) -> Fallible<BoxFuture<'static, Completion>> {
-        lock(&self.future).take().ok_or_else(|| Failure::invalid("the call has already been started"))
+        self.future.lock().take().ok_or_else(|| Failure::invalid("the call has already been started"))
     }
 }
 
@@ -57,7 +57,7 @@ impl Call {
         let (future, slot) = (self.take()?, Arc::new(CompletionSlot::default()));
         let running = Running(ProcessBound::new(Arc::clone(&slot)));
         runtime::current(py)?.spawn(future.map(move |completion| {
-            *lock(&slot.completion) = Some(completion);
+            *slot.completion.lock() = Some(completion);
             slot.filled.notify_one();
         }));
         Ok(running)
@@ -85,10 +85,8 @@ impl Running {
     /// Waits without the GIL. Returns the result in a tuple, or `None` if the call has not finished.
     fn wait(&self, py: Python<'_>, timeout_ms: u64) -> PyResult<Option<(Py<PyAny>,)>> {
         let (slot, timeout) = (self.0.get()?, Duration::from_millis(timeout_ms));
-        let completion = py.detach(|| {
-            let waited = slot.filled.wait_timeout_while(lock(&slot.completion), timeout, |slot| slot.is_none());
-            waited.unwrap_or_else(PoisonError::into_inner).0.take()
-        });
+        let completion =
+            py.detach(|| slot.filled.wait_timeout_while(slot.completion.lock(), timeout, |slot| slot.is_none()).take());
         completion.map(|completion| Ok((completion(py)?,))).transpose()
     }
 }

@@ -2,20 +2,20 @@
 
 use std::collections::HashMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use client::settle::{self, LedgerBuilder};
 use client::{PolicySigner, Signer, TlsFiles, TlsOwnFiles};
 use futures::channel::mpsc;
 use pyo3::prelude::*;
+use seams::sync::Mutex;
 
 use crate::account::Account;
 use crate::call::Call;
 use crate::events::Events;
 use crate::failure::{Failure, Fallible};
 use crate::keys::KeySigner;
-use crate::lock;
 use crate::policy::{PolicyStatus, change_from_bytes, encode_changes, public_key};
 use crate::runtime::ProcessBound;
 use crate::signer::{ExternalSigner, Message, SigningQueue};
@@ -55,7 +55,7 @@ pub(crate) struct Connection {
 
 impl Connection {
     pub(crate) fn cache_asset(&self, asset: &settle::Asset) -> AssetFields {
-        let mut assets = lock(&self.assets);
+        let mut assets = self.assets.lock();
         if assets.len() >= ASSETS_MAX {
             assets.clear();
         }
@@ -64,7 +64,7 @@ impl Connection {
     }
 
     pub(crate) fn cached_asset(&self, id: &str) -> Option<settle::Asset> {
-        lock(&self.assets).get(id).cloned()
+        self.assets.lock().get(id).cloned()
     }
 
     pub(crate) async fn fetch_asset(&self, id: &str) -> Fallible<settle::Asset> {

@@ -24,8 +24,6 @@ mod events;
 mod proof;
 mod local;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use pyo3::prelude::*;
 
 // The GIL guarantees that no other Python thread holds one of this crate's locks during a fork.
@@ -56,8 +54,4 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     #[cfg(debug_assertions)]
     module.add_function(wrap_pyfunction!(call::panicking_call, module)?)?;
     Ok(())
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

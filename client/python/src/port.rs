@@ -8,14 +8,14 @@ use std::io::{Read, Write};
 use std::mem;
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::net::UnixStream;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use pyo3::prelude::*;
+use seams::sync::Mutex;
 
 use crate::call::{Call, Completion};
-use crate::lock;
 use crate::runtime::{self, ProcessBound};
 
 /// A call's token, whether it succeeded, and its result or exception.
@@ -34,7 +34,7 @@ struct Queue {
 
 impl Queue {
     fn push(&self, completions: Vec<(u64, Completion)>) {
-        let mut completed = lock(&self.completed);
+        let mut completed = self.completed.lock();
         let was_empty = completed.is_empty();
         completed.extend(completions);
         drop(completed);
@@ -79,7 +79,7 @@ impl Port {
         let queue = self.0.get()?;
         // Reading after the queue is emptied could discard the wake-up of a later completion.
         drop((&queue.reader).read(&mut [0; 64]));
-        let completed = mem::take(&mut *lock(&queue.completed));
+        let completed = mem::take(&mut *queue.completed.lock());
         let convert = |(token, completion): (u64, Completion)| match completion(py) {
             Ok(value) => (token, true, value),
             Err(error) => (token, false, error.into_value(py).into_any()),

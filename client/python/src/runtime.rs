@@ -3,15 +3,15 @@
 //! A forked child inherits the parent's memory but not its threads, so it starts a runtime of its own. That also reseeds
 //! nonces: their generators are thread-local, and only runtime threads use them.
 
-use std::sync::{Mutex, mpsc};
+use std::sync::mpsc;
 use std::time::Duration;
 use std::{mem, process, thread};
 
 use pyo3::prelude::*;
+use seams::sync::Mutex;
 use tokio::runtime::{Builder, Handle, Runtime};
 
 use crate::failure::{Failure, Fallible};
-use crate::lock;
 
 /// The maximum number of worker threads. One interpreter cannot keep more threads busy, and a host often runs one
 /// interpreter per core.
@@ -35,7 +35,7 @@ struct ProcessRuntime {
 }
 
 pub(crate) fn current(_py: Python<'_>) -> PyResult<&'static Runtime> {
-    let (mut current, process) = (lock(&CURRENT_RUNTIME), process::id());
+    let (mut current, process) = (CURRENT_RUNTIME.lock(), process::id());
     if let Some(state) = current.as_ref().filter(|current| current.process == process) {
         return Ok(state.runtime);
     }
@@ -49,7 +49,7 @@ pub(crate) fn current(_py: Python<'_>) -> PyResult<&'static Runtime> {
 /// Pauses the workers between tasks, so that the child inherits no process-wide lock in a locked state.
 #[pyfunction]
 pub(crate) fn before_fork() {
-    let mut current = lock(&CURRENT_RUNTIME);
+    let mut current = CURRENT_RUNTIME.lock();
     let Some(state) = current.as_mut().filter(|current| current.process == process::id()) else { return };
     state.forks += 1;
     while state.paused_workers.len() < state.runtime.metrics().num_workers() {
@@ -65,7 +65,7 @@ pub(crate) fn before_fork() {
 
 #[pyfunction]
 pub(crate) fn after_fork_in_parent() {
-    let mut current = lock(&CURRENT_RUNTIME);
+    let mut current = CURRENT_RUNTIME.lock();
     let Some(state) = current.as_mut().filter(|current| current.process == process::id()) else { return };
     state.forks = state.forks.saturating_sub(1);
     if state.forks == 0 {

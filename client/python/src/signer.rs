@@ -3,7 +3,7 @@
 mod decoded;
 mod content;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use client::{KeySigner, Prepared, Problem, ProblemKind, Signer, SigningContent};
 use futures::channel::{mpsc, oneshot};
@@ -13,11 +13,11 @@ use ledger::identifier::canonical_bytes;
 use ledger::policy::PublicKey;
 use ledger::{Party, Pass, Signature, UnsignedPass};
 use pyo3::prelude::*;
+use seams::sync::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::call::Call;
 use crate::failure::Fallible;
-use crate::lock;
 use crate::runtime::ProcessBound;
 
 pub(crate) use content::{Content, decode_request};
@@ -126,7 +126,7 @@ type Responder = (oneshot::Sender<Response>, OwnedSemaphorePermit);
 
 impl SigningRequest {
     fn send(&self, response: Response) -> Fallible<()> {
-        if let Some((sender, _permit)) = lock(self.responder.get()?).take() {
+        if let Some((sender, _permit)) = self.responder.get()?.lock().take() {
             drop(sender.send(response));
         }
         Ok(())
@@ -137,7 +137,7 @@ impl SigningRequest {
 impl SigningRequest {
     /// Whether the SDK is still waiting for the signature. False once the request has timed out.
     fn is_awaited(&self) -> Fallible<bool> {
-        Ok(lock(self.responder.get()?).as_ref().is_some_and(|(sender, _)| !sender.is_canceled()))
+        Ok(self.responder.get()?.lock().as_ref().is_some_and(|(sender, _)| !sender.is_canceled()))
     }
 
     fn respond(&self, signature: [u8; 64]) -> Fallible<()> {

@@ -22,13 +22,14 @@ mod submit;
 mod cross_check;
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ledger::{ClusterId, Command, Party, Rejection, SettlementReference};
 use proto::convert::{Cluster, ConversionFault};
 use proto::{Problem, ProblemKind};
+use seams::sync::Mutex;
 use seams::{Clock, Entropy, OsEntropy, SystemClock, next_u64};
 use tls::Identity;
 use tokio::time::Instant;

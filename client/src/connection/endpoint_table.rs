@@ -11,7 +11,7 @@
 mod failure_detector;
 mod survey;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -20,6 +20,7 @@ use ledger::ClusterId;
 use proto::addressee::{Addressee, LedgerMismatch};
 use proto::problem::{Effect, Retry};
 use proto::{Problem, ProblemKind, wire};
+use seams::sync::Mutex;
 use tls::{timeout_excluding_lookup, with_lookup_problem};
 use tokio::time::Instant;
 
@@ -78,12 +79,12 @@ pub(crate) struct ShortestRoundTrip(Arc<Mutex<Option<Duration>>>);
 
 impl ShortestRoundTrip {
     pub(crate) fn record(&self, sample: Duration) {
-        let mut shortest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shortest = self.0.lock();
         *shortest = Some(shortest.map_or(sample, |shortest| shortest.min(sample)));
     }
 
     pub(crate) fn get(&self) -> Option<Duration> {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock()
     }
 }
 
@@ -118,7 +119,7 @@ impl EndpointTable {
 
     /// Returns the endpoint's node if it can be called without being probed first.
     pub(crate) fn admitted_node(&self, endpoint: usize) -> Option<Arc<dyn LedgerApi>> {
-        let state = self.state();
+        let state = self.state.lock();
         let EndpointState { admitted, last_response_at, .. } = &state.endpoints[endpoint];
         let is_recent = |admitted: &AdmittedNode| {
             admitted.admitted_at.elapsed() < UNCHECKED_AGE_MAX
@@ -130,7 +131,7 @@ impl EndpointTable {
     /// Verifies that the endpoint serves the ledger in use, and returns its node. The first call selects that ledger. A
     /// failure leaves the ledger unchanged, because only probes are sent.
     pub(crate) async fn admit(&self, endpoint: usize) -> Result<Arc<dyn LedgerApi>, AttemptFailure> {
-        let has_ledger = self.state().ledger.is_some();
+        let has_ledger = self.state.lock().ledger.is_some();
         let found = match has_ledger {
             true => self.admit_unless_unresponsive(endpoint).await?,
             false => self.survey().await?.swap_remove(endpoint).map(|(_, node)| node),
@@ -157,17 +158,17 @@ impl EndpointTable {
 
     /// The ledger in use, once a node has been admitted.
     pub(crate) fn ledger(&self) -> Option<Addressee> {
-        self.state().ledger
+        self.state.lock().ledger
     }
 
     /// Returns the ledger in use, or the configured ledger if none is in use yet.
     fn required_ledger(&self) -> Option<Addressee> {
-        self.state().ledger.or(self.expected_ledger.map(|ledger| Addressee::new(ledger, None)))
+        self.state.lock().ledger.or(self.expected_ledger.map(|ledger| Addressee::new(ledger, None)))
     }
 
     /// Records that a node has responded to a call or sent a stream message.
     pub(crate) fn record_response(&self, endpoint: usize) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.failovers = 0;
         state.endpoints[endpoint].mark_responsive();
     }
@@ -175,13 +176,13 @@ impl EndpointTable {
     /// Records that a call or a stream has failed. The next connection may lead to another node.
     pub(crate) fn record_failure(&self, endpoint: usize, problem: &Problem) {
         if problem.retry() == Retry::Elsewhere {
-            let endpoint_state = &mut self.state().endpoints[endpoint];
+            let endpoint_state = &mut self.state.lock().endpoints[endpoint];
             (endpoint_state.admitted, endpoint_state.round_trip) = Default::default();
         }
     }
 
     pub(crate) fn round_trip(&self, endpoint: usize) -> ShortestRoundTrip {
-        self.state().endpoints[endpoint].round_trip.clone()
+        self.state.lock().endpoints[endpoint].round_trip.clone()
     }
 
     /// Probes a node, and admits it if it serves the ledger in use.
@@ -191,7 +192,7 @@ impl EndpointTable {
     }
 
     fn shared_probe(&self, endpoint: usize) -> Shared<ProbeFuture> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let EndpointState { probe: running, round_trip, .. } = &mut state.endpoints[endpoint];
         if let Some(probe) = running.as_ref().and_then(WeakShared::upgrade).filter(|it| it.peek().is_none()) {
             return probe;
@@ -212,7 +213,7 @@ impl EndpointTable {
         let with_endpoint_name =
             |problem: Problem| Problem { message: format!("{name}: {}", problem.message), ..problem };
         let served = Addressee::served_by(info).map_err(|problem| with_endpoint_name(without_effect(problem)))?;
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let required_ledger =
             state.ledger.unwrap_or(Addressee::new(self.expected_ledger.unwrap_or(served.ledger()), None));
         let endpoint_state = &mut state.endpoints[endpoint];
@@ -249,10 +250,6 @@ impl EndpointTable {
     /// Returns the error for an endpoint that did not respond to a probe and was therefore sent no call.
     pub(crate) fn no_response_error(&self, endpoint: usize) -> Problem {
         no_response_error(&self.name(endpoint))
-    }
-
-    fn state(&self) -> MutexGuard<'_, EndpointTableState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

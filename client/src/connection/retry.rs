@@ -1,8 +1,8 @@
 //! When to retry: backoff with jitter, and a budget that keeps many clients from overloading a struggling cluster.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use seams::sync::Mutex;
 use seams::{Entropy, next_u64};
 use tokio::time::Instant;
 
@@ -71,7 +71,7 @@ impl RetryBudget {
     /// Takes a token, and returns how long to wait before using it.
     pub(crate) fn take(&self) -> Duration {
         let now = Instant::now();
-        let mut full_at = self.full_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut full_at = self.full_at.lock();
         let next = full_at.map_or(now, |at| at.max(now)) + self.interval;
         *full_at = Some(next);
         next.duration_since(now).saturating_sub(self.burst)

@@ -15,12 +15,13 @@ mod index;
 mod follow;
 
 use seams::compiled_once;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use ledger::view::LiveOutput;
 use ledger::{AssetType, Head, LogTime, OutputId, Party, Quantity, Sequence, TermsId};
 use proto::convert::{Consistency, Proposal};
 use proto::{Problem, ProblemKind};
+use seams::sync::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout_at;
 
@@ -73,7 +74,7 @@ impl Drop for UpdateTask {
 
 impl WalletInner {
     fn index(&self) -> MutexGuard<'_, Index> {
-        self.index.lock().unwrap_or_else(PoisonError::into_inner)
+        self.index.lock()
     }
 }
 

@@ -3,20 +3,21 @@
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU32;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::reference_retention::ReferenceStatus;
 use ledger::{AssetType, LogTime, Party, SettlementReference};
 use proto::convert::Balances;
+use seams::sync::Mutex;
 
 use super::connection::TIMEOUT_MAX;
 use super::lookups::SharedLookups;
 use super::reference_queue::ReferenceQueues;
 use super::signing::CheckedSigner;
 use super::swaps::OpenSwaps;
-use super::{Error, Ledger, lock, to_log_time};
+use super::{Error, Ledger, to_log_time};
 use crate::funding::strategy::{self, AssetScope, OpenFault, RefreshMode, StrategyOptions, StrategyOwner, Swapper};
 use crate::{Client, Signer};
 
@@ -151,15 +152,15 @@ impl Account {
     }
 
     pub(super) fn strategy(&self) -> Result<Arc<Swapper>, Error> {
-        lock(&self.state.strategy).clone().ok_or_else(Error::connection_closed)
+        self.state.strategy.lock().clone().ok_or_else(Error::connection_closed)
     }
 }
 
 impl AccountState {
     /// Releases the funds of open swap offers, and drops the strategy so that its task exits.
     pub(super) fn stop(&self) {
-        *lock(&self.swaps) = OpenSwaps::default();
-        *lock(&self.strategy) = None;
+        *self.swaps.lock() = OpenSwaps::default();
+        *self.strategy.lock() = None;
     }
 }
 

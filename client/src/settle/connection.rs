@@ -1,12 +1,13 @@
 //! The connection that accounts share.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
 use ledger::{AssetType, ClusterId, LogTime, Party};
 use proto::ProblemKind;
 use proto::convert::Consistency;
+use seams::sync::Mutex;
 use seams::{Clock, SystemClock, compiled_once};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -14,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::account::AccountState;
 use super::lookups::SharedLookups;
 use super::settlement::to_system_time;
-use super::{Account, Asset, Error, ErrorKind, lock};
+use super::{Account, Asset, Error, ErrorKind};
 use crate::funding::strategy::StrategyConfig;
 use crate::testkit::LocalLedger;
 use crate::{
@@ -269,7 +270,7 @@ impl Ledger {
             return Err(Error::invalid(format_args!("the signer acts for {actual}, not for {party}: check the key")));
         }
         let account = self.read(self.0.timeout, || Account::open(self, party, Arc::clone(&signer))).await?;
-        let mut accounts = lock(&self.0.accounts);
+        let mut accounts = self.0.accounts.lock();
         if accounts.len() == accounts.capacity() {
             accounts.retain(|account| account.strong_count() > 0);
         }
@@ -334,7 +335,7 @@ impl Ledger {
     pub async fn close(&self) {
         self.0.is_closed.send_replace(true);
         let _finished = timeout(self.0.timeout, self.0.writes_in_flight.closed()).await;
-        lock(&self.0.accounts).drain(..).filter_map(|account| account.upgrade()).for_each(|account| account.stop());
+        self.0.accounts.lock().drain(..).filter_map(|account| account.upgrade()).for_each(|account| account.stop());
     }
 
     pub(super) fn ensure_open(&self) -> Result<(), Error> {
@@ -345,15 +346,15 @@ impl Ledger {
     /// unless one is running. Submissions search for the old incarnation until their deadline, so only a read detects a
     /// restore promptly.
     pub(super) fn detect_restore(&self) -> Option<Error> {
-        let mut check = lock(&self.0.restore_check);
+        let mut check = self.0.restore_check.lock();
         if !std::mem::replace(&mut check.is_running, true) {
             let ledger = self.clone();
             drop(seams::tasks::spawn(async move {
                 let failure = ledger.client().fetch_cluster().await.err().map(Error::from);
-                lock(&ledger.0.restore_check).restore_error =
+                ledger.0.restore_check.lock().restore_error =
                     failure.filter(|error| error.kind() == ErrorKind::Restored);
                 sleep(RESTORE_CHECK_INTERVAL).await;
-                lock(&ledger.0.restore_check).is_running = false;
+                ledger.0.restore_check.lock().is_running = false;
             }));
         }
         check.restore_error.clone()
@@ -428,14 +429,14 @@ impl Ledger {
     }
 
     fn take_cached(&self, ids: &mut BTreeSet<AssetType>) -> BTreeMap<AssetType, Asset> {
-        let cached = |id: &AssetType| Some((*id, lock(&self.0.asset_cache).get(id)?.clone()));
+        let cached = |id: &AssetType| Some((*id, self.0.asset_cache.lock().get(id)?.clone()));
         let assets: BTreeMap<_, _> = ids.iter().filter_map(cached).collect();
         ids.retain(|id| !assets.contains_key(id));
         assets
     }
 
     fn cache_asset(&self, asset: &Asset) {
-        let mut assets = lock(&self.0.asset_cache);
+        let mut assets = self.0.asset_cache.lock();
         if assets.len() >= CACHED_ASSETS_MAX {
             assets.clear();
         }

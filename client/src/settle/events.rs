@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, BoxStream};
@@ -12,6 +12,7 @@ use ledger::{AssetType, Body, Contract, EventKind, Intent, Party, Sequence, Sett
 use proto::Problem;
 use proto::convert::{BatchChanges, Consistency};
 use seams::compiled_once;
+use seams::sync::Mutex;
 
 use super::feed::ChangeFeed;
 use super::reads::fetch_body;
@@ -145,7 +146,7 @@ impl Events {
                     return Ok(event);
                 }
             }
-            let pages = self.pages.get_mut().unwrap_or_else(PoisonError::into_inner);
+            let pages = self.pages.get_mut();
             // cancelling either branch loses nothing
             tokio::select! {
                 biased;

@@ -1,13 +1,14 @@
 //! Lets concurrent calls share their reads. A call only joins a read that has not been sent, so its result stays linearizable.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
+use seams::sync::Mutex;
 use tokio::sync::Semaphore;
 
-use super::{Error, lock};
+use super::Error;
 
 /// The maximum number of concurrent reads of one kind. Further calls wait, and share the next read.
 const IN_FLIGHT_MAX: usize = 4;
@@ -49,7 +50,7 @@ impl<K: Ord + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> S
     where
         F: Future<Output = Result<Vec<V>, Error>> + Send + 'static,
     {
-        let mut unsent_read = lock(&self.0.unsent_read);
+        let mut unsent_read = self.0.unsent_read.lock();
         // the runtime of an earlier call may have stopped before its read was sent
         unsent_read.take_if(|(_, results)| results.peek().is_some());
         let (requested_keys, results) = unsent_read.get_or_insert_with(|| {
@@ -59,7 +60,7 @@ impl<K: Ord + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> S
                 let _permit = queue.in_flight.acquire().await;
                 // yield, so that other calls that are ready to run can join this read
                 tokio::task::yield_now().await;
-                let keys: Vec<K> = lock(&queue.unsent_read).take().into_iter().flat_map(|(keys, _)| keys).collect();
+                let keys: Vec<K> = queue.unsent_read.lock().take().into_iter().flat_map(|(keys, _)| keys).collect();
                 let values = read(keys.clone()).await?;
                 Ok(Arc::new(keys.into_iter().zip(values).collect()))
             });

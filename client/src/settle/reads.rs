@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::settlement::{assets_of, copy_proposal_details};
 use super::write::parse_reference;
-use super::{Account, Error, LOOKUPS_MAX, Settlement, State, Transfer, lock};
+use super::{Account, Error, LOOKUPS_MAX, Settlement, State, Transfer};
 use crate::{Client, ReferenceForms, idempotency};
 
 /// Returns a generator of polling intervals, which grow exponentially from about one commit's latency to 500 ms.
@@ -141,12 +141,12 @@ impl Account {
     async fn find_final_settlement(&self, forms: &ReferenceForms) -> Result<Option<Settlement>, Error> {
         // check for failure and expiry before the lookup, so that the lookup sees any settlement that committed before
         // them
-        let failure = lock(&self.state.swaps).failure(forms.plain());
+        let failure = self.state.swaps.lock().failure(forms.plain());
         let elapsed_not_after = self.elapsed_not_after().await?;
         match (self.find_settlement(forms).await?, elapsed_not_after, failure) {
             (None, Some(time), _) => Err(self.not_after_error(time).await),
             (None, None, Some(failure)) => Err(failure),
-            (Some(other), ..) if lock(&self.state.swaps).conflicts_with(forms.plain(), &other) => {
+            (Some(other), ..) if self.state.swaps.lock().conflicts_with(forms.plain(), &other) => {
                 Err(Error::reference_conflict(other))
             }
             (found, ..) => Ok(found.filter(|found| found.state != State::Proposed)),

@@ -3,13 +3,12 @@
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::hash::BuildHasher;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use foldhash::fast::FixedState;
 use ledger::SettlementReference;
+use seams::sync::Mutex;
 use tokio::sync::oneshot;
-
-use super::lock;
 
 /// The minimum number of recent references that are tracked: enough for one offer's validity period at the peak write
 /// rate.
@@ -42,7 +41,7 @@ pub(super) struct QueueSlot {
 impl ReferenceQueues {
     pub(super) fn join(&self, reference: &SettlementReference) -> QueueSlot {
         let key = FixedState::default().hash_one(reference);
-        let QueueState { queues, recent_references, older_references } = &mut *lock(&self.0);
+        let QueueState { queues, recent_references, older_references } = &mut *self.0.lock();
         if recent_references.len() >= RECENT_REFERENCES_MIN {
             std::mem::swap(recent_references, older_references);
             recent_references.clear();
@@ -78,7 +77,7 @@ impl QueueSlot {
 
 impl Drop for QueueSlot {
     fn drop(&mut self) {
-        let queues = &mut lock(&self.reference_queues.0).queues;
+        let queues = &mut self.reference_queues.0.lock().queues;
         // hold the lock, so that the start signal cannot arrive between this check and dropping the receiver
         if self.start_signal.take().is_some_and(|mut start_signal| start_signal.try_recv().is_err()) {
             return;
@@ -109,6 +108,6 @@ mod tests {
         }
         assert_eq!(last.wait().now_or_never(), Some(()));
         drop((last, other));
-        assert!(lock(&reference_queues.0).queues.is_empty());
+        assert!(reference_queues.0.lock().queues.is_empty());
     }
 }

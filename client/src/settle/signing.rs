@@ -1,7 +1,7 @@
 //! Applies a timeout to an account's signer, and tags the signer's errors to distinguish them from cluster errors.
 
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -9,9 +9,9 @@ use futures::future::BoxFuture;
 use ledger::policy::ReadCredential;
 use ledger::{Party, Pass, UnsignedPass};
 use proto::{Problem, ProblemKind};
+use seams::sync::Mutex;
 use tokio::time::timeout;
 
-use super::lock;
 use crate::connection::policy::is_retired_keys_error;
 use crate::{Client, KeySigner, PolicySigner, Prepared, Signer};
 
@@ -60,14 +60,14 @@ impl CheckedSigner {
 
     /// Adds `key` to the signer, which then signs under the party's signing policy with the new and the existing keys.
     pub(super) fn add_key(self: &Arc<Self>, client: &Client, key: Arc<dyn KeySigner>) {
-        let mut signer = lock(&self.signer);
+        let mut signer = self.signer.lock();
         *signer = Arc::new(PolicySigner::new(client, self.party, [vec![key], signer.key_signers()].concat()));
         drop(signer);
         client.read_for(self.as_dyn_signer());
     }
 
     fn current_signer(&self) -> Arc<dyn Signer> {
-        Arc::clone(&lock(&self.signer))
+        Arc::clone(&self.signer.lock())
     }
 
     pub(super) async fn run_with_timeout<T>(

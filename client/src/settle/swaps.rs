@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::trade::TradeSide;
 use super::write::{Call, CommittedTransaction, Write};
-use super::{Account, Error, ErrorKind, Settlement, Trade, lock, to_millis};
+use super::{Account, Error, ErrorKind, Settlement, Trade, to_millis};
 use crate::connection::idempotency::{has_content, same_legs};
 use crate::funding::strategy::{OpenOffer, SwapOptions, Swapper};
 use crate::{SwapAcceptance, SwapFault, SwapOffer, look_alike};
@@ -147,7 +147,7 @@ impl TradeSide {
     async fn find_settled_offer(&self, call: &Call) -> Result<Option<Settlement>, Error> {
         let status = call.reference_status().await?;
         if status.found.is_some() {
-            lock(&call.account.state.swaps).offers.remove(call.reference_forms.plain());
+            call.account.state.swaps.lock().offers.remove(call.reference_forms.plain());
         }
         // the same trade may have settled through a proposal
         let was_accepted = status.ended.as_ref().is_some_and(|(end, _)| end.kind == EventKind::Settled);
@@ -194,7 +194,7 @@ impl Write for Offer {
     async fn attempt(&self, call: &Call) -> Result<SwapStep, Error> {
         let (swaps, terms) = (&call.account.state.swaps, self.0.terms(call));
         {
-            let (offers, now) = (&mut lock(swaps).offers, call.account.client().now());
+            let (offers, now) = (&mut swaps.lock().offers, call.account.client().now());
             offers.retain(|_, open_offer| open_offer.offer().valid_until() > now);
             if let Some(offer) = offers.get(call.reference_forms.plain()).map(OpenOffer::offer) {
                 return (*offer.terms() == terms)
@@ -205,7 +205,7 @@ impl Write for Offer {
         let (swapper, options) = self.0.swapper_and_options(call)?;
         let open_offer = swapper.offer(terms, &options).await.map_err(|fault| self.0.swap_error(fault))?;
         let message = open_offer.offer().encode();
-        lock(swaps).offers.insert(call.reference_forms.plain().clone(), open_offer);
+        swaps.lock().offers.insert(call.reference_forms.plain().clone(), open_offer);
         Ok(SwapStep::Send(message))
     }
 
@@ -232,7 +232,7 @@ impl Write for Countersign {
         self.check_offer_matches().map_err(Error::from_swap_fault)?;
         check_validity(call.account.not_after, offer.valid_until())?;
         let mut previous_acceptance = None;
-        for earlier in lock(&state.swaps).countersigned.get(&reference).into_iter().flat_map(BTreeMap::values) {
+        for earlier in state.swaps.lock().countersigned.get(&reference).into_iter().flat_map(BTreeMap::values) {
             match earlier.failure {
                 None if earlier.offer == *offer => previous_acceptance = Some(earlier.acceptance.clone()),
                 None if !same_legs(&earlier.offer.terms().legs, &side.legs) => return Err(open_swap_conflict()),
@@ -256,12 +256,12 @@ impl Write for Countersign {
             signed_at: call.account.client().now(),
             failure: None,
         };
-        lock(&state.swaps).countersigned.entry(reference.clone()).or_default().insert(transaction, signed);
+        state.swaps.lock().countersigned.entry(reference.clone()).or_default().insert(transaction, signed);
 
         let state = Arc::downgrade(state);
         let record_outcome = move |failure: Option<Error>| {
             let state = state.upgrade()?;
-            let all = &mut lock(&state.swaps).countersigned;
+            let all = &mut state.swaps.lock().countersigned;
             let signed = all.get_mut(&reference)?;
             match failure {
                 Some(_) => signed.get_mut(&transaction)?.failure = failure,
@@ -332,7 +332,7 @@ impl Write for Complete {
     /// a repeat.
     fn needs_lookup_first(&self, call: &Call, _is_recent_reference: bool) -> bool {
         let is_accepted = |open_offer: &OpenOffer| open_offer.offer().valid_until() == self.1.body().valid_until;
-        !lock(&call.account.state.swaps).offers.get(call.reference_forms.plain()).is_some_and(is_accepted)
+        !call.account.state.swaps.lock().offers.get(call.reference_forms.plain()).is_some_and(is_accepted)
     }
 
     async fn attempt(&self, call: &Call) -> Result<Settlement, Error> {
@@ -348,7 +348,7 @@ impl Write for Complete {
         }
         self.check_counterparty_keys(call).await?;
         let open_offer = {
-            let offers = &mut lock(&account.state.swaps).offers;
+            let offers = &mut account.state.swaps.lock().offers;
             let offer = offers.get(&reference).map(OpenOffer::offer);
             let is_accepted =
                 offer.is_some_and(|offer| *offer.terms() == terms && offer.verify(&context, acceptance).is_ok());
@@ -367,7 +367,7 @@ impl Write for Complete {
             }
         };
         let committed = committed.map_err(map_to_offer_expired)?;
-        lock(&account.state.swaps).offers.remove(&reference);
+        account.state.swaps.lock().offers.remove(&reference);
         let references = acceptance.body().notes.iter().filter_map(|note| match note {
             Note::Reference { party, reference, .. } => Some((*party, reference.clone())),
             Note::Description(_) => None,

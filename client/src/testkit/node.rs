@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 use std::future::pending;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, ready};
@@ -19,6 +19,7 @@ use proto::convert::{self, BatchEvents, Consistency, Holdings, Proposals, Submis
 use proto::privacy::{CredentialRefusal, blocked_party_problem};
 use proto::{Problem, ProblemKind, wire};
 use seams::Clock;
+use seams::sync::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
 use tokio_stream::wrappers::ReceiverStream;
@@ -74,19 +75,19 @@ impl LocalNode {
 
     /// Schedules faults for the next submissions, one fault per submission.
     pub fn plan(&self, planned_faults: impl IntoIterator<Item = Mishap>) {
-        self.submissions.planned_faults.lock().unwrap_or_else(PoisonError::into_inner).extend(planned_faults);
+        self.submissions.planned_faults.lock().extend(planned_faults);
     }
 
     /// Cancels the planned failures that have not happened yet.
     pub fn forget_plans(&self) {
-        self.submissions.planned_faults.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.submissions.planned_faults.lock().clear();
     }
 
     /// How many planned failures have not happened yet.
     #[must_use]
     #[doc(hidden)]
     pub fn planned_failures(&self) -> usize {
-        self.submissions.planned_faults.lock().unwrap_or_else(PoisonError::into_inner).len()
+        self.submissions.planned_faults.lock().len()
     }
 
     /// Delays all submissions until [`Self::release_submissions`]. Reads are still served.
@@ -228,7 +229,7 @@ impl SubmissionExecutor {
     async fn execute_now(&self, request: wire::SubmitRequest) -> Result<wire::SubmitResponse, Problem> {
         let mut results = Vec::new();
         for submission in request.submissions {
-            let fault = self.planned_faults.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
+            let fault = self.planned_faults.lock().pop_front();
             let decisions = match fault {
                 None => self.sequence_when_released(&submission).await,
                 Some(Mishap::Refuse(problem)) => Err(problem),

@@ -1,7 +1,7 @@
 //! Measures the cost of `settle` API calls in transactions, requests and sequential round trips.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use client::settle::{Account, Asset, ErrorKind, Ledger, SwapStep, Trade};
@@ -10,6 +10,7 @@ use client::{BatchStream, ChangeStream, EventStream, Key, LedgerApi, Problem, Up
 use futures::future::{BoxFuture, try_join_all};
 use futures::{FutureExt, StreamExt, TryFutureExt};
 use proto::wire;
+use seams::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 /// The simulated round-trip time. With a paused clock, only round trips and short linger delays advance time, so the
@@ -25,7 +26,7 @@ struct MeteredNode {
 macro_rules! metered {
     ($($name:ident($request:ident) -> $response:ty;)+) => {$(
         fn $name(&self, request: wire::$request) -> BoxFuture<'static, Result<$response, Problem>> {
-            self.requests.lock().unwrap().push(stringify!($name));
+            self.requests.lock().push(stringify!($name));
             self.node.$name(request).then(after_round_trip).boxed()
         }
     )+};
@@ -126,13 +127,13 @@ impl CostFixture {
     async fn measure(&self, work: impl Future) -> Cost {
         sleep(10 * ROUND_TRIP).await;
         self.local.clock().advance(10 * ROUND_TRIP);
-        self.node.requests.lock().unwrap().clear();
+        self.node.requests.lock().clear();
         let (size, started) = (self.local.size(), Instant::now());
         work.await;
         Cost {
             transactions: self.local.size() - size,
             round_trips: started.elapsed().as_millis() / ROUND_TRIP.as_millis(),
-            requests: self.node.requests.lock().unwrap().clone(),
+            requests: self.node.requests.lock().clone(),
         }
     }
 

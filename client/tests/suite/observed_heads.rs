@@ -1,7 +1,7 @@
 //! Tests of the option `sign_observed_head`: which head is signed, how many requests that costs, and the behaviour with
 //! pruning, restores and faulty nodes.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use futures::{FutureExt, StreamExt, TryFutureExt, stream};
 use ledger::transaction::{ReceivedTransaction, SeenHead};
 use ledger::{AssetType, Hash, Sequence, TransactionId};
 use proto::wire;
+use seams::sync::Mutex;
 
 use crate::support::{describe_outcome, key, quantity, symbol};
 
@@ -39,7 +40,7 @@ impl CountingEndpoint {
     }
 
     fn state(&self) -> MutexGuard<'_, EndpointState> {
-        self.0.lock().unwrap()
+        self.0.lock()
     }
 }
 

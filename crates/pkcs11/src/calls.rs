@@ -1,10 +1,12 @@
 //! Runs calls to a vendor's library on detached threads. A call cannot be cancelled, so one that hangs is abandoned.
 
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::{Fault, lock};
+use seams::sync::Mutex;
+
+use crate::Fault;
 
 /// The maximum number of threads that calls to one unresponsive token can occupy.
 const THREADS_MAX: usize = 32;
@@ -41,13 +43,13 @@ impl CallRunner {
         call: impl FnOnce() -> T + Send + 'static,
         deliver: impl FnOnce(T) + Send + 'static,
     ) -> Result<(), Fault> {
-        let (mut state, shared, now) = (lock(&self.0), Arc::clone(&self.0), Instant::now());
+        let (mut state, shared, now) = (self.0.lock(), Arc::clone(&self.0), Instant::now());
         if !state.allows_call(now) {
             return Err(Fault::Unresponsive);
         }
         let run = move || {
             let result = call();
-            let mut state = lock(&shared);
+            let mut state = shared.lock();
             if let Some(index) = state.deadlines.iter().position(|deadline| *deadline == now + timeout) {
                 state.deadlines.swap_remove(index);
             }

@@ -1,16 +1,17 @@
 //! A signing key in a PKCS#11 token. The key logs in before its first signature, and reconnects if its session is lost.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cryptoki::object::ObjectHandle;
 use cryptoki::session::Session;
 use ledger::Signature;
 use ledger::policy::PublicKey;
+use seams::sync::Mutex;
 use tokio::sync::oneshot;
 
 use crate::token::{Access, Token};
-use crate::{Algorithm, Fault, Uri, lock, object};
+use crate::{Algorithm, Fault, Uri, object};
 
 /// The message that is signed to test a key pair. Its first 16 bytes differ from those of every message that the ledger
 /// accepts.
@@ -104,7 +105,7 @@ impl TokenKey {
         // A separate task records the result even if the caller stops waiting and uses another key.
         let signing = tokio::spawn(async move {
             let (_permit, result) = (permit, key.call(move |key, token| key.sign(token, &message)).await);
-            let mut health = lock(&key.0.health);
+            let mut health = key.0.health.lock();
             (health.signing_error, health.connection_error) = (result.clone().err(), None);
             result
         });
@@ -114,7 +115,7 @@ impl TokenKey {
     /// Returns the error from the key's last use or health check, if any. Also starts the next health check, so call
     /// this method regularly, inside a Tokio runtime. A health check logs in only to retry after a failed signature.
     pub fn fault(&self) -> Option<Fault> {
-        let mut health = lock(&self.0.health);
+        let mut health = self.0.health.lock();
         if health.next_check.is_none_or(|due| due <= Instant::now()) {
             health.next_check = Some(Instant::now() + self.0.uri.timeout + HEALTH_CHECK_INTERVAL);
             // A health check must not trigger a prompt on a PIN pad.
@@ -128,11 +129,11 @@ impl TokenKey {
             drop(self.sign(TEST_MESSAGE).await);
         } else {
             let result = self.call(|_, token| token.with_slot(|_, _| Ok(()))).await;
-            let mut health = lock(&self.0.health);
+            let mut health = self.0.health.lock();
             health.connection_error = result.err();
             health.signing_error.take_if(|_| self.0.uri.pin.is_none());
         }
-        lock(&self.0.health).next_check = Some(Instant::now() + HEALTH_CHECK_INTERVAL);
+        self.0.health.lock().next_check = Some(Instant::now() + HEALTH_CHECK_INTERVAL);
     }
 
     async fn call<T: Send + 'static>(
@@ -146,7 +147,7 @@ impl TokenKey {
     }
 
     fn token(&self) -> Arc<Token> {
-        let mut token = lock(&self.0.token);
+        let mut token = self.0.token.lock();
         if token.is_inherited() {
             *token = Token::for_key(&self.0.uri);
         }

@@ -23,10 +23,3 @@ pub use object::Algorithm;
 pub use rejections::set_fallback_directory;
 pub use token::permit_login;
 pub use uri::Uri;
-
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-/// Locks `mutex` and ignores poisoning, because every update under this crate's locks is a single step.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

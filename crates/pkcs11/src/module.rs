@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, mpsc};
+use std::sync::{Arc, OnceLock, RwLockReadGuard, mpsc};
 use std::time::{Duration, Instant};
 use std::{mem, process, thread};
 
@@ -12,11 +12,12 @@ use cryptoki::error::{Error, RvError};
 use cryptoki::object::ObjectHandle;
 use cryptoki::session::Session;
 use cryptoki::slot::{Slot, SlotInfo, TokenInfo};
+use seams::sync::{Mutex, RwLock};
 
 use crate::calls::CallRunner;
 use crate::fault::describe;
 use crate::uri::{PinSource, trim_padding};
-use crate::{Fault, Uri, lock};
+use crate::{Fault, Uri};
 
 /// How long closing sessions may delay the exit of a process.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -71,7 +72,7 @@ pub(crate) struct PooledSession {
 /// Returns false if a call hangs. The module's exit handlers may then hang as well.
 pub fn close_sessions() -> bool {
     let (sender, finished) = mpsc::channel::<()>();
-    for (_, module) in lock(&MODULES).iter().filter(|((owner, _), _)| *owner == process::id()) {
+    for (_, module) in MODULES.lock().iter().filter(|((owner, _), _)| *owner == process::id()) {
         let (module, running) = (Arc::clone(module), sender.clone());
         drop(CallRunner::default().start(CLOSE_TIMEOUT, move || module.close(), move |()| drop(running)));
     }
@@ -83,7 +84,7 @@ impl Module {
     /// Returns the process-wide module for `path`. The library is loaded on first use.
     pub(crate) fn for_path(path: &Path) -> Arc<Self> {
         let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-        let mut modules = lock(&MODULES);
+        let mut modules = MODULES.lock();
         let is_inherited = modules.values().any(|other| other.path == path && other.is_owned.load(Ordering::Relaxed));
         let entry = modules.entry((process::id(), path.clone()));
         Arc::clone(entry.or_insert_with(|| Arc::new(Self { path, is_inherited, ..Self::default() })))
@@ -91,7 +92,7 @@ impl Module {
 
     /// Returns a guard that prevents a reset of the library until it is dropped.
     pub(crate) fn prevent_reset(&self) -> RwLockReadGuard<'_, ()> {
-        self.in_use.read().unwrap_or_else(PoisonError::into_inner)
+        self.in_use.read()
     }
 
     pub(crate) fn library(&self) -> Result<&Pkcs11, Fault> {
@@ -103,15 +104,15 @@ impl Module {
     }
 
     pub(crate) fn slot(&self, slot: Slot) -> Arc<SlotState> {
-        Arc::clone(lock(&self.slots).entry(slot.id()).or_default())
+        Arc::clone(self.slots.lock().entry(slot.id()).or_default())
     }
 
     /// Finalises the library, because many modules reconnect or detect tokens only when they are initialised. Does nothing
     /// during another call, so that a token that hangs cannot block the others.
     pub(crate) fn reset(&self) -> bool {
-        let Ok(_exclusive) = self.in_use.try_write() else { return false };
-        let mut last = lock(&self.last_reset);
-        let is_due = match lock(&self.reachable_tokens).is_empty() {
+        let Some(_exclusive) = self.in_use.try_write() else { return false };
+        let mut last = self.last_reset.lock();
+        let is_due = match self.reachable_tokens.lock().is_empty() {
             true => last.is_none_or(|last| last.elapsed() >= RESET_INTERVAL),
             false => last.get_or_insert_with(Instant::now).elapsed() >= SHARED_RESET_INTERVAL,
         };
@@ -129,7 +130,7 @@ impl Module {
         // Poll for the write lock, because a waiting writer would block calls to healthy tokens.
         let deadline = Instant::now() + 2 * CLOSE_TIMEOUT;
         while self.is_owned.load(Ordering::Relaxed) && Instant::now() < deadline {
-            if let Ok(_exclusive) = self.in_use.try_write() {
+            if let Some(_exclusive) = self.in_use.try_write() {
                 self.finalize();
                 return;
             }
@@ -144,12 +145,12 @@ impl Module {
 
     /// Closes all idle sessions. Uses one thread per token, so that an unresponsive token does not delay the others.
     fn close_idle_sessions(&self) {
-        let idle = mem::take(&mut *lock(&self.idle_sessions));
+        let idle = mem::take(&mut *self.idle_sessions.lock());
         thread::scope(|scope| idle.into_values().for_each(|sessions| drop(scope.spawn(|| drop(sessions)))));
     }
 
     fn initialize(&self) -> Result<&Pkcs11, Fault> {
-        let (_guard, library) = (lock(&self.initialization), self.library()?);
+        let (_guard, library) = (self.initialization.lock(), self.library()?);
         match library.initialize(CInitializeArgs::new(CInitializeFlags::OS_LOCKING_OK)) {
             Ok(()) => {
                 self.is_owned.store(true, Ordering::Relaxed);

@@ -8,13 +8,14 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::PathBuf;
-use std::sync::{Mutex, OnceLock};
+use std::sync::OnceLock;
 
 use cryptoki::slot::TokenInfo;
 use ledger::identifier::tagged_hash;
+use seams::sync::Mutex;
 
+use crate::Fault;
 use crate::uri::PinSource;
-use crate::{Fault, lock};
 
 static FALLBACK_DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
 /// PIN rejections that could not be written to disk, as pairs of file name and line.
@@ -57,7 +58,7 @@ impl RejectedPins {
 
     /// Fails if the token has rejected this version of a PIN source.
     pub(crate) fn check(&mut self, version: &str) -> Result<(), Fault> {
-        if lock(&UNSAVED_REJECTIONS).contains(&(self.name.clone(), version.to_owned())) {
+        if UNSAVED_REJECTIONS.lock().contains(&(self.name.clone(), version.to_owned())) {
             return Err(Fault::WrongPinEarlier(None));
         }
         let (Some((path, file)), mut text) = (&mut self.file, String::new()) else { return Ok(()) };
@@ -70,12 +71,12 @@ impl RejectedPins {
     pub(crate) fn add(self, version: String) {
         let append = |(_, mut file): (_, File)| writeln!(file, "{version}").and_then(|()| file.sync_all()).is_ok();
         if !self.file.is_some_and(append) {
-            lock(&UNSAVED_REJECTIONS).insert((self.name, version));
+            UNSAVED_REJECTIONS.lock().insert((self.name, version));
         }
     }
 
     pub(crate) fn clear(self) -> io::Result<()> {
-        lock(&UNSAVED_REJECTIONS).retain(|(name, _)| *name != self.name);
+        UNSAVED_REJECTIONS.lock().retain(|(name, _)| *name != self.name);
         self.file.map_or(Ok(()), |(_, file)| file.set_len(0))
     }
 }

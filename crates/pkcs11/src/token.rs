@@ -2,18 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::process;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 use cryptoki::error::{Error, RvError};
 use cryptoki::session::{Session, SessionState, UserType};
 use cryptoki::slot::{Slot, TokenInfo};
 use cryptoki::types::AuthPin;
+use seams::sync::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::calls::CallRunner;
 use crate::module::{CLOSE_TIMEOUT, Module, PooledSession};
 use crate::rejections::{RejectedPins, pin_source_version};
-use crate::{Fault, Uri, lock};
+use crate::{Fault, Uri};
 
 /// The maximum number of concurrent signatures, and of idle sessions, for one token. Small HSMs allow only 16 sessions
 /// for all their clients.
@@ -58,7 +59,7 @@ pub fn permit_login(uri: &Uri) -> Result<(), Fault> {
 impl Token {
     pub(crate) fn for_key(key: &Uri) -> Arc<Self> {
         let (uri, process, module) = (key.without_key(), process::id(), Module::for_path(&key.module));
-        let mut tokens = lock(&TOKENS);
+        let mut tokens = TOKENS.lock();
         let cached = tokens.entry((process, uri.clone())).or_default();
         cached.upgrade().unwrap_or_else(|| {
             let permits = Arc::new(Semaphore::new(SESSIONS_MAX));
@@ -88,7 +89,7 @@ impl Token {
         };
         if access == Access::ReadOnly {
             let _reset_guard = self.module.prevent_reset();
-            let idle = lock(&self.module.idle_sessions).get_mut(&self.uri).and_then(Vec::pop);
+            let idle = self.module.idle_sessions.lock().get_mut(&self.uri).and_then(Vec::pop);
             if let Some(Ok(result)) = idle.map(run) {
                 return Ok(result);
             }
@@ -116,8 +117,8 @@ impl Token {
             let _reset_guard = self.module.prevent_reset();
             let result = self.module.find_token(&self.uri).and_then(|(slot, token)| call(slot, &token));
             match result.as_ref().is_err_and(is_lost) {
-                true => lock(&self.module.reachable_tokens).remove(&self.uri),
-                false => lock(&self.module.reachable_tokens).insert(self.uri.clone()),
+                true => self.module.reachable_tokens.lock().remove(&self.uri),
+                false => self.module.reachable_tokens.lock().insert(self.uri.clone()),
             };
             result
         };
@@ -130,12 +131,12 @@ impl Token {
     /// Closes the idle sessions that are no longer logged in. The module may reuse their handles, so closing them later
     /// could close a new session.
     fn close_lost_sessions(&self) {
-        let idle = lock(&self.module.idle_sessions).remove(&self.uri).unwrap_or_default();
+        let idle = self.module.idle_sessions.lock().remove(&self.uri).unwrap_or_default();
         idle.into_iter().filter(|pooled| is_logged_in(&pooled.session)).for_each(|pooled| self.release(pooled));
     }
 
     fn release(&self, pooled: PooledSession) {
-        let mut idle = lock(&self.module.idle_sessions);
+        let mut idle = self.module.idle_sessions.lock();
         let sessions = idle.entry(self.uri.clone()).or_default();
         if sessions.len() < SESSIONS_MAX {
             sessions.push(pooled);
@@ -144,7 +145,7 @@ impl Token {
 
     fn log_in(&self, session: &Session, slot: Slot, token: &TokenInfo) -> Result<(), Fault> {
         let state = self.module.slot(slot);
-        let mut login = lock(&state.login_pin_source);
+        let mut login = state.login_pin_source.lock();
         if is_logged_in(session) {
             return match (&*login, &self.uri.pin) {
                 (Some(current), Some(requested)) if current != requested && current.read()? != requested.read()? => {
@@ -195,11 +196,11 @@ impl Drop for Token {
         if self.is_inherited() {
             return;
         }
-        lock(&self.module.reachable_tokens).remove(&self.uri);
+        self.module.reachable_tokens.lock().remove(&self.uri);
         let (module, uri) = (Arc::clone(&self.module), self.uri.clone());
         drop(self.calls.run(CLOSE_TIMEOUT, move || {
             let _reset_guard = module.prevent_reset();
-            let sessions = lock(&module.idle_sessions).remove(&uri);
+            let sessions = module.idle_sessions.lock().remove(&uri);
             drop(sessions);
         }));
     }

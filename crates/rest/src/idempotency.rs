@@ -6,7 +6,6 @@
 //! while the first request is in flight is served instead of refused.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody, to_bytes};
@@ -14,6 +13,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use proto::{Problem, ProblemKind};
+use seams::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::problem::Transient;
@@ -76,7 +76,7 @@ impl IdempotencyKeys {
         // The IETF draft puts keys in quotes, but most clients omit them.
         let key = key.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\"")).unwrap_or(key);
         let (key, payload) = (fingerprint(&[client.as_bytes(), key]), fingerprint(payload));
-        let mut keys = self.lock();
+        let mut keys = self.0.lock();
         let cached = keys.current.get(&key).or_else(|| keys.previous.get(&key)).cloned();
         if cached.as_ref().is_some_and(|first_use| first_use.payload_hash != payload) {
             let message = "this Idempotency-Key was already used with a different payload";
@@ -97,7 +97,7 @@ impl IdempotencyKeys {
         let (parts, body) = response.into_parts();
         let body = to_bytes(body, RESPONSE_BYTES_MAX.into()).await.unwrap_or_default();
         let response = Some((parts.status, parts.headers.clone(), body.clone()));
-        self.lock().insert(key_use.key, FirstUse { response, has_responded: true, ..key_use.first_use });
+        self.0.lock().insert(key_use.key, FirstUse { response, has_responded: true, ..key_use.first_use });
         Response::from_parts(parts, Body::from(body))
     }
 
@@ -110,14 +110,10 @@ impl IdempotencyKeys {
         if key_use.first_use.has_responded {
             response.headers_mut().insert(REPLAYED_HEADER, HeaderValue::from_static("true"));
         }
-        let keys = &mut *self.lock();
+        let keys = &mut *self.0.lock();
         if let Some(first_use) = keys.current.get_mut(&key_use.key).or_else(|| keys.previous.get_mut(&key_use.key)) {
             first_use.has_responded = true;
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, KeyGenerations> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -147,8 +147,8 @@ mod tests {
         let (normal_priority, pool) = (priority(), Arc::new(ThreadPool::new(2).unwrap()));
         let inner = Arc::clone(&pool);
         let (job_priority, loop_priorities) = offload(&*pool, move || {
-            let loop_priorities = std::sync::Mutex::new(Vec::new());
-            inner.for_each(2, &|_| loop_priorities.lock().unwrap().push(priority()));
+            let loop_priorities = crate::sync::Mutex::new(Vec::new());
+            inner.for_each(2, &|_| loop_priorities.lock().push(priority()));
             (priority(), loop_priorities.into_inner().unwrap())
         })
         .await;
@@ -168,9 +168,9 @@ mod tests {
 
     #[tokio::test]
     async fn inline_runs_in_order() {
-        let order = std::sync::Mutex::new(Vec::new());
-        Inline.for_each(3, &|index| order.lock().unwrap().push(index));
-        assert_eq!(*order.lock().unwrap(), [0, 1, 2]);
+        let order = crate::sync::Mutex::new(Vec::new());
+        Inline.for_each(3, &|index| order.lock().push(index));
+        assert_eq!(*order.lock(), [0, 1, 2]);
         assert_eq!(offload(&Inline, || 7).await, 7);
     }
 }

@@ -21,6 +21,7 @@ mod opaque;
 pub mod priority;
 pub mod stages;
 pub mod process;
+pub mod sync;
 pub mod tasks;
 pub mod traces;
 pub mod transport;

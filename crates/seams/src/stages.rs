@@ -7,11 +7,13 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
+use std::sync::MutexGuard;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
+
+use crate::sync::Mutex;
 
 macro_rules! stages {
     ($($(#[$doc:meta])+ $stage:ident = $name:literal,)+) => {
@@ -229,7 +231,7 @@ fn add(total_ns: &AtomicU64, time: Duration) {
 }
 
 fn lock_activities() -> MutexGuard<'static, BTreeMap<u64, Activity>> {
-    ACTIVITIES.lock().unwrap_or_else(PoisonError::into_inner)
+    ACTIVITIES.lock()
 }
 
 #[cfg(test)]

@@ -9,11 +9,13 @@
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::task::{Poll, Waker};
 
 use futures::future::BoxFuture;
 use tokio::task::{AbortHandle, JoinHandle};
+
+use crate::sync::Mutex;
 
 tokio::task_local! {
     static GROUP: TaskGroup;
@@ -192,7 +194,7 @@ impl TaskGroup {
     }
 
     fn members(&self) -> MutexGuard<'_, GroupTasks> {
-        self.shared.members.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.members.lock()
     }
 }
 
@@ -255,7 +257,7 @@ mod tests {
             let reported = Arc::clone(&reported);
             async move {
                 tokio::time::sleep(Duration::from_millis(millis)).await;
-                reported.lock().unwrap().push((millis, started.elapsed().as_millis()));
+                reported.lock().push((millis, started.elapsed().as_millis()));
             }
         };
         let tasks = [30, 10].map(|millis| group.spawn(sleep_and_report(millis)));
@@ -265,13 +267,13 @@ mod tests {
         assert!(group.stand_still() && !group.stand_still());
         let spawned_paused = group.spawn(sleep_and_report(0));
         tokio::time::sleep(Duration::from_millis(500)).await;
-        assert_eq!(*reported.lock().unwrap(), [(20, 20)]);
+        assert_eq!(*reported.lock(), [(20, 20)]);
         group.go_on();
         for task in tasks.into_iter().chain([other, spawned_paused]) {
             task.await.unwrap();
         }
         // The fourth task started its timer only after the pause.
-        assert_eq!(reported.lock().unwrap()[..3], [(20, 20), (30, 500), (10, 500)]);
+        assert_eq!(reported.lock()[..3], [(20, 20), (30, 500), (10, 500)]);
         group.stand_still();
         let aborted_task = group.spawn(sleep_and_report(0));
         group.abort_all();

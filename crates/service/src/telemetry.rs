@@ -4,10 +4,11 @@ mod queue;
 mod spans;
 
 use std::io::{IsTerminal, Write as _};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use proto::{Problem, ProblemKind};
+use seams::sync::Mutex;
 use tracing_subscriber::filter::{LevelFilter, ParseError};
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::layer::SubscriberExt;
@@ -63,7 +64,7 @@ pub fn init(format: LogFormat) {
     };
     if installed.is_ok() {
         let level = if text.is_empty() || ignored.is_some() { "info" } else { &text };
-        *LOG_LEVEL.lock().unwrap_or_else(PoisonError::into_inner) = Some((level.to_owned(), handle));
+        *LOG_LEVEL.lock() = Some((level.to_owned(), handle));
     }
     if let Some(error) = ignored {
         tracing::warn!("{FILTER_VARIABLE}={text} is ignored: {error}. For example: info,node::gateway=debug");
@@ -107,7 +108,7 @@ pub(crate) fn dropped_lines() -> &'static IncidentCounter {
 /// exits.
 pub(crate) fn log_level(new: Option<&str>) -> Result<String, Problem> {
     let not_reloadable = || Problem::new(ProblemKind::Unsupported, "the log level of this process cannot be changed");
-    let mut installed = LOG_LEVEL.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut installed = LOG_LEVEL.lock();
     let (level, handle) = installed.as_mut().ok_or_else(not_reloadable)?;
     if let Some(new) = new.map(str::trim) {
         // Require a level in each directive, because the filter would treat a mistyped level as a module name.

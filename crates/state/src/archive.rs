@@ -2,15 +2,14 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 
 use checker::archive::{Archive, Fact, FactKey, HistoryHorizon};
 use foldhash::HashSet;
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::identifier::{append_canonical_bytes, canonical_bytes};
+use seams::sync::{Mutex, RwLock};
 use storage::{RowExpiry, ScratchTable};
-
-use super::lock;
 
 #[derive(Debug)]
 struct DiskArchive {
@@ -31,7 +30,7 @@ pub fn open_archive(parent: &Path, saved: Option<&Path>) -> io::Result<Arc<dyn A
     let horizon = Arc::<Mutex<HistoryHorizon>>::default();
     let shared = Arc::clone(&horizon);
     let expiry = RowExpiry::Where(Box::new(move |key, value| {
-        let horizon = *shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let horizon = *shared.lock();
         decode(key, value).is_ok_and(|fact| !horizon.includes(&fact))
     }));
     Ok(Arc::new(DiskArchive {
@@ -49,7 +48,7 @@ fn decode(key: &[u8], value: &[u8]) -> io::Result<Fact> {
 
 impl Archive for DiskArchive {
     fn get(&self, key: &FactKey) -> io::Result<Option<Fact>> {
-        if lock(&self.absent_keys).contains(key) {
+        if self.absent_keys.lock().contains(key) {
             return Ok(None);
         }
         let key = canonical_bytes(key);
@@ -57,22 +56,22 @@ impl Archive for DiskArchive {
     }
 
     fn prefetch(&self, keys: &[FactKey]) {
-        let Ok(_unchanged) = self.add_lock.try_read() else { return };
+        let Some(_unchanged) = self.add_lock.try_read() else { return };
         let mut unknown: Vec<FactKey> = {
-            let absent_keys = lock(&self.absent_keys);
+            let absent_keys = self.absent_keys.lock();
             keys.iter().filter(|key| !absent_keys.contains(key)).copied().collect()
         };
         // ignore read errors: the replay repeats the read and reports the error in log order
         unknown.retain(|key| matches!(self.table.get(&canonical_bytes(key)), Ok(None)));
-        lock(&self.absent_keys).extend(unknown);
+        self.absent_keys.lock().extend(unknown);
     }
 
     fn add(&self, facts: &[Fact], horizon: HistoryHorizon) -> io::Result<()> {
-        let _adding = self.add_lock.write().unwrap_or_else(PoisonError::into_inner);
+        let _adding = self.add_lock.write();
         if !is_injected(InjectedBug::StalePrefetchUsed) {
-            lock(&self.absent_keys).clear();
+            self.absent_keys.lock().clear();
         }
-        *self.horizon.lock().unwrap_or_else(PoisonError::into_inner) = horizon;
+        *self.horizon.lock() = horizon;
         let (mut bytes, mut spans) = (Vec::new(), Vec::with_capacity(facts.len()));
         for fact in facts {
             let start = bytes.len();

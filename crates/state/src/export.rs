@@ -5,17 +5,18 @@
 //! and nodes compare the hashes of all parts.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, OnceLock};
+use std::sync::OnceLock;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use ledger::check::LedgerIdentity;
 use ledger::identifier::{canonical_bytes, tagged_hash};
 use ledger::{Hash, Head, Limits, TermsId};
+use seams::sync::Mutex;
 use storage::{DetachedTables, Table};
 
 use super::retained_references::{FIRST_RETAINED_BATCH_KEY, RetainedReferences};
-use super::{CoreRow, Proofs, StateFault, StatePart, assets, codec, lock, parts, prune, tables};
+use super::{CoreRow, Proofs, StateFault, StatePart, assets, codec, parts, prune, tables};
 
 /// A chunk ends with the row that brings its keys and values to this many bytes. Part of the format.
 const CHUNK_BYTES: usize = 2 << 20;
@@ -120,7 +121,7 @@ impl StateExport {
 
     /// Performs the next step of computing [`Self::hashes`]. Returns the number of bytes hashed in this step.
     pub fn advance(&self) -> Result<u64, StateFault> {
-        let mut progress = lock(&self.progress);
+        let mut progress = self.progress.lock();
         if !progress.is_normalized {
             progress.is_normalized = self.normalize()?;
             return Ok(0);

@@ -13,7 +13,7 @@ use storage::{DetachedContent, KvChanges, SnapshotSource, WriteOptions, WrittenP
 use super::overlay::Overlay;
 use super::retained_references::RetainedReferences;
 use super::{
-    DurableState, FlushSize, FlushedOverlay, FrozenChanges, LedgerState, OverlayMetrics, StateFault, lock, percent,
+    DurableState, FlushSize, FlushedOverlay, FrozenChanges, LedgerState, OverlayMetrics, StateFault, percent,
     proposals, prune, tables,
 };
 
@@ -63,7 +63,7 @@ impl LedgerState {
     /// Locks `flushing`. A background flush that holds it stops pausing, and so releases it soon.
     pub(super) fn lock_flushing_urgently(&self) -> MutexGuard<'_, ()> {
         self.flush_waiters.fetch_add(1, Ordering::Relaxed);
-        let flushing = lock(&self.flushing);
+        let flushing = self.flushing.lock();
         self.flush_waiters.fetch_sub(1, Ordering::Relaxed);
         flushing
     }
@@ -71,7 +71,7 @@ impl LedgerState {
     /// Flushes in the background, pausing between parts so as to use only the CPU time needed to keep up with new
     /// changes. Use [`Self::flush`] if a caller is waiting.
     pub fn flush_paced(&self) -> Result<(), StateFault> {
-        self.flush_locked(lock(&self.flushing), true, &|| {})
+        self.flush_locked(self.flushing.lock(), true, &|| {})
     }
 
     /// Flushes like [`Self::flush_paced`] for a caller that is waiting for free memory. A running flush stops pausing,
@@ -128,7 +128,7 @@ impl LedgerState {
             previous.as_ref().is_none_or(|previous| previous.is_stored),
             "an overlay leaves memory only once it is stored"
         );
-        let batches = lock(&self.durable).head.batch + 1..core.commitments.head().batch + 1;
+        let batches = self.durable.lock().head.batch + 1..core.commitments.head().batch + 1;
         assert!(
             overlay.batches.keys().copied().eq(batches),
             "a flush writes exactly the batches between the durable head and its own"
@@ -174,7 +174,7 @@ impl LedgerState {
             let flushed = memory.flushed.as_mut().filter(|flushed| Arc::ptr_eq(&flushed.changes, &overlay));
             flushed.expect("no other flush or restore runs during a flush").is_stored = true;
         }
-        *lock(&self.durable) = DurableState::from_core(&core);
+        *self.durable.lock() = DurableState::from_core(&core);
         self.flush_times.record(started_at.elapsed());
         prune::expire_before(
             &*self.kv,
@@ -215,7 +215,7 @@ impl LedgerState {
         self.flush()?;
         let flush_guard = self.lock_flushing_urgently();
         let (label, head) = {
-            let durable = lock(&self.durable);
+            let durable = self.durable.lock();
             (durable.position.clone().unwrap_or_default(), durable.head)
         };
         // release the lock once the checkpoint exists: hashing its files is slow, and a blocked flush would stall the

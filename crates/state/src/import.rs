@@ -4,16 +4,16 @@
 //! would let that node hide a row from look-ups with a forged filter.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 
 use borsh::BorshDeserialize;
 use bytes::Bytes;
 use ledger::identifier::canonical_bytes;
+use seams::sync::Mutex;
 use storage::{DetachedContent, DetachedTables, SnapshotSink, StorageFault, Table};
 
 use super::export::RowChunk;
 use super::retained_references::{FIRST_RETAINED_BATCH_KEY, FirstRetainedBatch};
-use super::{LedgerState, StateFault, StatePart, codec, lock, parts, policies, tables};
+use super::{LedgerState, StateFault, StatePart, codec, parts, policies, tables};
 
 /// A state that is being received from another node. Dropping the import leaves the current state untouched.
 #[derive(Debug)]
@@ -59,7 +59,7 @@ impl StateImport {
         let RowChunk { table, rows } = RowChunk::try_from_slice(chunk).map_err(|_reason| wrong_part())?;
         let table = Table::ALL.into_iter().find(|known| known.name() == table).ok_or_else(wrong_part)?;
         if part.holds_evidence_in(table) {
-            let mut evidence = lock(&self.evidence);
+            let mut evidence = self.evidence.lock();
             rows.iter().for_each(|(key, _)| evidence.add(table, key));
         } else if rows.iter().any(|(key, _)| StatePart::for_row(table, key) != Some(part)) {
             return Err(wrong_part());
@@ -105,7 +105,7 @@ impl LedgerState {
             return Err(StateFault::ImportRefused("it is older than this node's state"));
         }
         let history = core.history.beginning().into();
-        if !lock(&import.evidence).is_before(history)
+        if !import.evidence.lock().is_before(history)
             || core.evidence.as_ref().is_some_and(|it| !it.is_consistent_with(history))
         {
             return Err(StateFault::ImportRefused("its evidence for provers does not fit its history"));

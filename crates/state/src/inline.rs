@@ -14,7 +14,7 @@ use super::bundles::{BundleEffects, next_log_time};
 use super::in_memory::InMemoryView;
 use super::query::StoreReader;
 use super::tables::View;
-use super::{AppliedEntry, LedgerState, MemoryState, lock};
+use super::{AppliedEntry, LedgerState, MemoryState};
 
 /// The maximum unpacked size of a bundle that is applied inline. Such a bundle has about thirty transactions and takes
 /// about 200 µs.
@@ -43,8 +43,8 @@ impl LedgerState {
     /// read and the state lock is free. Otherwise changes nothing and returns `None`.
     #[must_use]
     pub fn try_apply(&self, entry: &[u8], position: Bytes) -> Option<AppliedEntry> {
-        let precomputed = lock(&self.precomputed).take();
-        let mut memory = self.memory.try_write().ok().filter(|memory| !memory.core.awaits_governors())?;
+        let precomputed = self.precomputed.lock().take();
+        let mut memory = self.memory.try_write().filter(|memory| !memory.core.awaits_governors())?;
         let is_valid = |it: &PrecomputedEntry| {
             (it.entry == entry && it.position == memory.core.position)
                 || is_injected(InjectedBug::StalePrecomputedEffects)
@@ -65,11 +65,11 @@ impl LedgerState {
     /// blocking. Only this node's own bundles are precomputed, because no client of this node waits for other bundles.
     pub fn precompute(&self, entry: Bytes) {
         let Some((certified, leader_time)) = self.decode_small_bundle(&entry) else { return };
-        let Ok(memory) = self.memory.try_read() else { return };
+        let Some(memory) = self.memory.try_read() else { return };
         let verified = self.verified.take(&certified.certificates);
         if !verified.is_empty() {
             let computed = self.compute_in_memory(&memory, certified, leader_time, &verified);
-            *lock(&self.precomputed) =
+            *self.precomputed.lock() =
                 Some(PrecomputedEntry { entry, position: memory.core.position.clone(), computed });
         }
     }

@@ -11,15 +11,16 @@
 mod journal;
 
 use std::fmt;
+use std::sync::RwLockReadGuard;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError, RwLock, RwLockReadGuard};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use injected_bugs::{InjectedBug, is_injected};
+use seams::sync::{Mutex, RwLock};
 use storage::{KvStore, Table};
 
 use self::journal::Journal;
-use super::{StateFault, lock};
+use super::StateFault;
 
 type Id = [u8; 32];
 
@@ -90,7 +91,7 @@ impl KeyFilter {
 
     /// Records a flush in the journal, once its rows are durable.
     pub(super) fn save(&self, kv: &dyn KvStore, added: Vec<Fingerprint>) {
-        lock(&self.journal).append(kv, self, added);
+        self.journal.lock().append(kv, self, added);
     }
 
     /// Returns the memory used by the shards, in bytes, and the percentage of shards that are built.
@@ -119,7 +120,7 @@ impl KeyFilter {
                 budget =
                     budget.saturating_sub(if spare_capacity.is_none() { rows / MISSING_SHARD_SPEEDUP } else { rows });
                 let built = Some(Shard::build(number, &ids, words_max));
-                *self.shards[usize::from(number)].write().unwrap_or_else(PoisonError::into_inner) = built;
+                *self.shards[usize::from(number)].write() = built;
                 if is_flush_waiting() {
                     break;
                 }
@@ -129,7 +130,7 @@ impl KeyFilter {
     }
 
     fn shard(&self, number: u16) -> RwLockReadGuard<'_, Option<Shard>> {
-        self.shards[usize::from(number)].read().unwrap_or_else(PoisonError::into_inner)
+        self.shards[usize::from(number)].read()
     }
 }
 

@@ -50,7 +50,7 @@ mod verified;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, RwLockReadGuard, RwLockWriteGuard};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
@@ -68,6 +68,7 @@ use ledger::reference_retention::ReferenceMemory;
 use ledger::view::ViewFault;
 use ledger::{BundleDigest, Head, Limits, LogTime};
 use seams::meters::{Distribution, Durations};
+use seams::sync::{Mutex, RwLock};
 use storage::{KvStore, Manifest, SnapshotSink, SnapshotSource, StorageFault, Table};
 
 pub use archive::open_archive;
@@ -596,7 +597,7 @@ impl LedgerState {
 
     /// Returns the opaque log position of the last entry whose effects are synced to disk.
     pub fn durable_position(&self) -> Option<Bytes> {
-        lock(&self.durable).position.clone()
+        self.durable.lock().position.clone()
     }
 
     /// Bytes on disk, including snapshots.
@@ -737,24 +738,20 @@ impl LedgerState {
         first_use::catch_up(&*self.kv, &core, &self.limits)?;
         let position = core.position.clone().map(Bytes::from);
         *memory = MemoryState::load(&*self.kv, core)?;
-        *lock(&self.durable) = DurableState::from_core(&memory.core);
+        *self.durable.lock() = DurableState::from_core(&memory.core);
         Ok(position)
     }
 
     fn read(&self) -> RwLockReadGuard<'_, MemoryState> {
-        self.memory.read().expect("no holder panics")
+        self.memory.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, MemoryState> {
-        let _computing = lock(&self.compute_lock);
-        self.memory.write().expect("no holder panics")
+        let _computing = self.compute_lock.lock();
+        self.memory.write()
     }
 }
 
 const fn percent(amount: usize, size: usize) -> usize {
     amount * 100 / if size == 0 { 1 } else { size }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no holder panics")
 }

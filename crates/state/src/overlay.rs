@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLockReadGuard};
+use std::sync::{Arc, MutexGuard, OnceLock, RwLockReadGuard};
 
 use bytes::Bytes;
 use foldhash::{HashMap, HashMapExt};
@@ -15,6 +15,7 @@ use ledger::history::KeptHistory;
 use ledger::merkle::TileId;
 use ledger::view::LiveOutput;
 use ledger::{AssetDescription, AssetType, Limits, LogTime, OutputId, Party, Sequence, TermsId, TransactionId};
+use seams::sync::Mutex;
 
 use super::codec::{self, OwnerKey, OwnerPrefix};
 use super::first_use::FirstUses;
@@ -77,7 +78,7 @@ impl Overlay {
         } else {
             OnceLock::new()
         };
-        let was_queried = |proposal_index: &Arc<Mutex<ProposalIndex>>| lock(proposal_index).was_queried();
+        let was_queried = |proposal_index: &Arc<Mutex<ProposalIndex>>| proposal_index.lock().was_queried();
         let proposal_index = match self.proposal_index.get().is_some_and(was_queried) {
             true => OnceLock::from(Arc::default()),
             false => OnceLock::new(),
@@ -98,7 +99,7 @@ impl Overlay {
         let build_index =
             || ProposalIndex::from_allocations(self.unspent.values().filter_map(UnspentChange::new_allocation));
         let shared = self.proposal_index.get_or_init(|| Arc::new(Mutex::new(build_index())));
-        let mut proposal_index = lock(shared);
+        let mut proposal_index = shared.lock();
         let (new, end) = proposal_index.begin_query();
         let unspent: Vec<_> = new.iter().filter_map(|id| self.unspent.get(id)?.new_allocation().copied()).collect();
         let Some(newest) = unspent.last() else {
@@ -111,10 +112,10 @@ impl Overlay {
             unspent.iter().map(|output| (output.place.sequence, self.batch_at(output.place.sequence))).collect();
         store.load(key, move |_| {
             let found = find_allocation_terms(unspent, |sequence| Ok(batches[&sequence].clone()), &limits)?;
-            lock(&index).index(found, end);
+            index.lock().index(found, end);
             Ok(())
         })?;
-        Ok(lock(shared))
+        Ok(shared.lock())
     }
 
     /// Returns the batch of this overlay that contains log position `sequence`.
@@ -179,7 +180,7 @@ impl Overlay {
         }
         self.unspent.reserve(effects.created.len());
         if let Some(proposal_index) = self.proposal_index.get_mut() {
-            lock(proposal_index).add(&effects.created);
+            proposal_index.lock().add(&effects.created);
         }
         for output in &effects.created {
             if let Some(owners) = self.owners.get_mut() {
@@ -248,8 +249,4 @@ impl Overlay {
         self.batches.insert(batch, Arc::clone(&record));
         record
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,10 +2,11 @@
 //! a holder's outputs are sorted only when they are queried. Outputs consumed before a query are never sorted.
 
 use std::collections::BTreeMap;
-use std::sync::{PoisonError, RwLock, RwLockReadGuard};
+use std::sync::RwLockReadGuard;
 
 use foldhash::{HashMap, HashSet};
 use ledger::{OutputId, Party};
+use seams::sync::RwLock;
 
 use super::codec::OwnerKey;
 use super::unspent::UnspentChange;
@@ -35,14 +36,14 @@ impl OwnerChanges {
 impl OwnerIndex {
     /// Adds an output that was created in this overlay, or that is in an older layer and was consumed.
     pub(super) fn add(&mut self, holder: &Party, output: &OutputId) {
-        self.0.entry(*holder).or_default().get_mut().unwrap_or_else(PoisonError::into_inner).unsorted.insert(*output);
+        self.0.entry(*holder).or_default().get_mut().unsorted.insert(*output);
     }
 
     /// Removes an output that was both created and consumed in this overlay. No entry may be left behind, because it
     /// would not count towards any memory limit.
     pub(super) fn remove(&mut self, key: &OwnerKey) {
         let Some(changed) = self.0.get_mut(&key.holder()) else { return };
-        let OwnerChanges { rows, unsorted } = changed.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let OwnerChanges { rows, unsorted } = changed.get_mut();
         if !unsorted.remove(&key.output()) {
             rows.remove(key);
         }
@@ -58,14 +59,14 @@ impl OwnerIndex {
         unspent: &HashMap<OutputId, UnspentChange>,
     ) -> Option<RwLockReadGuard<'_, OwnerChanges>> {
         let changed = self.0.get(holder)?;
-        let read = || changed.read().unwrap_or_else(PoisonError::into_inner);
+        let read = || changed.read();
         let sorted = read();
         if sorted.unsorted.is_empty() {
             return Some(sorted);
         }
         drop(sorted);
         {
-            let mut changed = changed.write().unwrap_or_else(PoisonError::into_inner);
+            let mut changed = changed.write();
             let unsorted = std::mem::take(&mut changed.unsorted);
             changed.rows.extend(unsorted.iter().filter_map(|output| unspent.get(output).map(UnspentChange::owner_row)));
         }

@@ -8,16 +8,17 @@
 //! replaces, or that have expired.
 
 use std::any::Any;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use foldhash::HashMap;
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::Sequence;
+use seams::sync::Mutex;
 use storage::{KvStore, Table};
 
 use super::tables::View;
-use super::{LedgerState, MemoryState, StateFault, lock};
+use super::{LedgerState, MemoryState, StateFault};
 
 /// Queries need about five rounds. If commits keep changing what a query needs, it does its remaining reads under the lock after
 /// this many rounds, so that it finishes.
@@ -148,10 +149,10 @@ impl LedgerState {
         loop {
             rounds += 1;
             let memory = self.read();
-            lock(reads).begin_round(&memory, rounds);
+            reads.lock().begin_round(&memory, rounds);
             let result = round(&View { store: StoreReader { kv: &*self.kv, query: Some(reads) }, memory: &memory });
             drop(memory);
-            let mut reads = lock(reads);
+            let mut reads = reads.lock();
             if reads.pending.is_empty() {
                 return result;
             }
@@ -169,7 +170,7 @@ impl LedgerState {
     /// The view from which an entry's effects are computed. It reads the disk directly. No writer waits for the state lock
     /// meanwhile, so readers are not blocked.
     pub(super) fn apply_view<R>(&self, compute: impl FnOnce(View<'_>) -> R) -> R {
-        let _computing = lock(&self.compute_lock);
+        let _computing = self.compute_lock.lock();
         compute(View { store: StoreReader::direct(&*self.kv), memory: &self.read() })
     }
 }

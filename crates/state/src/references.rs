@@ -2,7 +2,7 @@
 //! ([`ledger::memory`]). A query reads the batch if this node still has it, and otherwise the rows retained from that
 //! batch ([`super::retained_references`]).
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::effects::Refund;
@@ -12,6 +12,7 @@ use ledger::transaction::ReceivedTransaction;
 use ledger::{
     EventKind, Head, Limits, NoteId, Party, Sequence, SettlementEvent, SettlementReference, TermsId, TransactionId,
 };
+use seams::sync::Mutex;
 use storage::Table;
 
 use super::query::{QueryReads, ReadKey};

@@ -10,7 +10,7 @@ use ledger::protocol::Protocol;
 use storage::{DetachedContent, SnapshotSource};
 
 use super::overlay::Overlay;
-use super::{CoreRow, LedgerState, MemoryState, StateExport, StateFault, StatePart, lock};
+use super::{CoreRow, LedgerState, MemoryState, StateExport, StateFault, StatePart};
 
 /// The log entry that marks a snapshot point, at which a governed ledger's state is exported. It consists of the
 /// protocol version, a zero log time, and a unique tag.
@@ -61,12 +61,12 @@ impl LedgerState {
 
     /// Returns the retained state exports, oldest first.
     pub fn exports(&self) -> Vec<Arc<StateExport>> {
-        lock(&self.exports).iter().cloned().collect()
+        self.exports.lock().iter().cloned().collect()
     }
 
     /// Discards all state exports to free their disk space.
     pub fn drop_exports(&self) {
-        let exports = std::mem::take(&mut *lock(&self.exports));
+        let exports = std::mem::take(&mut *self.exports.lock());
         drop(exports);
     }
 
@@ -105,7 +105,7 @@ impl LedgerState {
     }
 
     pub(super) fn retain_export(&self, export: StateExport) {
-        let mut exports = lock(&self.exports);
+        let mut exports = self.exports.lock();
         exports.push_back(Arc::new(export));
         let oldest = (exports.len() > EXPORTS_MAX).then(|| exports.pop_front());
         // release the lock first, because removing the oldest export's files takes time

@@ -1,14 +1,12 @@
 //! The outputs consumed in an overlay, with their spenders. Only a double spend needs a lookup, so the outputs are
 //! appended unsorted, indexed at the first lookup, and sorted when they are flushed.
 
-use std::sync::Mutex;
-
 use foldhash::HashMap;
 use ledger::apply::BatchEffects;
 use ledger::{OutputId, Sequence, TransactionId};
+use seams::sync::Mutex;
 
 use super::codec::{self, SpentKey, SpentOutputRef};
-use super::lock;
 
 #[derive(Debug, Default)]
 pub(super) struct SpentOutputs {
@@ -66,7 +64,7 @@ impl SpentOutputs {
 
     /// The transaction that consumed this output of the transaction at `creator`.
     pub(super) fn find_spender(&self, creator: Sequence, index: u16, id: &OutputId) -> Option<TransactionId> {
-        let SpentIndex { indexed_count, positions } = &mut *lock(&self.index);
+        let SpentIndex { indexed_count, positions } = &mut *self.index.lock();
         for (position, output) in self.outputs.iter().enumerate().skip(*indexed_count) {
             positions.entry((output.creator, output.output_ref)).or_insert(position);
         }

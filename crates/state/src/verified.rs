@@ -4,13 +4,13 @@
 //! This is only a cache: an entry has the same effect with and without it.
 
 use std::collections::VecDeque;
-use std::sync::Mutex;
 
 use ledger::certificate::Certificate;
 use ledger::entry::{LogEntry, LogPayload};
 use ledger::signature::all_hold;
+use seams::sync::Mutex;
 
-use super::{LedgerState, lock};
+use super::LedgerState;
 
 /// The capacity of the cache. The oldest certificates are evicted beyond this number, because some bundles are never
 /// sequenced. Gateways have only a few bundles in flight.
@@ -22,7 +22,7 @@ pub(super) struct VerifiedCertificates(Mutex<VecDeque<Certificate>>);
 impl VerifiedCertificates {
     /// Removes from the cache, and returns, those of `certificates` that it contains.
     pub(super) fn take(&self, certificates: &[Certificate]) -> Vec<Certificate> {
-        let mut cached = lock(&self.0);
+        let mut cached = self.0.lock();
         let take = |certificate| {
             let position = cached.iter().position(|cached| cached == certificate)?;
             cached.remove(position)
@@ -31,7 +31,7 @@ impl VerifiedCertificates {
     }
 
     pub(super) fn add(&self, certificates: &[Certificate]) {
-        let mut cached = lock(&self.0);
+        let mut cached = self.0.lock();
         cached.extend(certificates.iter().cloned());
         let excess = cached.len().saturating_sub(CERTIFICATES_MAX);
         cached.drain(..excess);
@@ -55,7 +55,7 @@ impl LedgerState {
             }
         }
         {
-            let cached = lock(&self.verified.0);
+            let cached = self.verified.0.lock();
             certificates.retain(|certificate| !cached.contains(certificate));
         }
         if certificates.len() > 1 && all_hold(&certificates.iter().map(Certificate::claim).collect::<Vec<_>>()) {

@@ -7,11 +7,12 @@
 use std::error::Error;
 use std::fmt;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use rustls::pki_types::{InvalidDnsNameError, ServerName};
 use rustls::{AlertDescription, CertificateError, InvalidMessage};
+use seams::sync::Mutex;
 use tokio::io::AsyncBufReadExt;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -170,7 +171,7 @@ impl Connector {
     /// The role of the server that the latest connection reached.
     #[must_use]
     pub fn server_role(&self) -> Option<Role> {
-        *self.server_role.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.server_role.lock()
     }
 
     /// Opens a single connection. A gRPC channel needs a [`crate::Dialler`].
@@ -199,7 +200,7 @@ impl Connector {
             Ok((stream, server_role))
         };
         let ((stream, server_role), address) = dial(host, port, limit, secure).await?;
-        *self.server_role.lock().unwrap_or_else(PoisonError::into_inner) = server_role;
+        *self.server_role.lock() = server_role;
         Ok((stream, address))
     }
 }

@@ -10,13 +10,14 @@ use std::fmt;
 use std::future::ready;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use hyper_util::rt::TokioIo;
 use seams::BoxFuture;
+use seams::sync::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until};
@@ -94,7 +95,7 @@ impl Dialler {
     /// Moves the latest connection's IP address to the end of the order in which new connections try the host's
     /// addresses.
     pub fn demote_address(&self) {
-        if let Some(latest) = &*self.last_dialled() {
+        if let Some(latest) = &*self.last_dialled.lock() {
             latest.name.demote(latest.address);
         }
     }
@@ -104,7 +105,7 @@ impl Dialler {
     /// the connection open.
     #[must_use]
     pub fn is_outdated(&self) -> bool {
-        self.last_dialled().as_ref().filter(|latest| latest.is_cached).is_some_and(|latest| {
+        self.last_dialled.lock().as_ref().filter(|latest| latest.is_cached).is_some_and(|latest| {
             latest.name.retry_failed_lookup();
             !latest.name.has_address(latest.address)
         })
@@ -120,13 +121,9 @@ impl Dialler {
                 Some(tls) => boxed(tls.dial(host, uri.port_u16().unwrap_or(443), self.timeout).await?),
                 None => boxed(dial(host, uri.port_u16().unwrap_or(80), self.timeout, |it| ready(Ok(it))).await?),
             };
-            *self.last_dialled() = Some(address);
+            *self.last_dialled.lock() = Some(address);
             Ok(TokioIo::new(stream))
         })
-    }
-
-    fn last_dialled(&self) -> MutexGuard<'_, Option<DialledAddress>> {
-        self.last_dialled.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,12 +1,13 @@
 //! A process's TLS certificates, which are loaded from files and reloaded when the files change.
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, SystemTime};
 
 use rustls::pki_types::UnixTime;
 use rustls::{ClientConfig, ServerConfig};
+use seams::sync::{Mutex, RwLock};
 use tokio::time::sleep;
 
 use crate::expiry::ChainExpiry;
@@ -127,7 +128,7 @@ impl Identity {
     /// # Errors
     /// If the new files are unusable and that has not been reported yet.
     pub fn refresh(&self) -> Result<(), TlsFault> {
-        let mut last_check = self.0.last_check.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_check = self.0.last_check.lock();
         let contents = match FileContents::read(&self.0.files) {
             Ok(contents) => contents,
             Err(fault) => {
@@ -145,7 +146,7 @@ impl Identity {
         match TlsConfigs::build(&contents, &self.0.files, self.0.server_role) {
             Ok(configs) => {
                 let until = configs.expires.as_ref().map(|expiry| format_time(expiry.expires_at));
-                *self.0.configs.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(configs);
+                *self.0.configs.write() = Arc::new(configs);
                 *last_check = FileCheck { active_contents: contents, last_failure: None };
                 self.0.reloads_succeeded.fetch_add(1, Ordering::Relaxed);
                 tracing::info!(authority = %self.0.files.authority.display(), until, "new certificate files are in use");
@@ -224,6 +225,6 @@ impl Identity {
     }
 
     fn configs(&self) -> Arc<TlsConfigs> {
-        Arc::clone(&self.0.configs.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.0.configs.read())
     }
 }

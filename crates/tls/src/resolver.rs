@@ -11,9 +11,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::{Duration, Instant};
 
+use seams::sync::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::error::Elapsed;
 use tokio::time::timeout;
@@ -99,7 +100,7 @@ pub fn lookup_problems() -> Vec<String> {
 }
 
 fn names() -> MutexGuard<'static, BTreeMap<String, Arc<HostName>>> {
-    let mut names = NAMES.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut names = NAMES.lock();
     let process = std::process::id();
     if NAMES_OWNER_PID.swap(process, Ordering::Relaxed) != process {
         // A forked child has none of its parent's threads, so inherited lookups would never finish.

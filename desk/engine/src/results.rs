@@ -18,13 +18,14 @@ mod recording;
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ledger::{LogTime, Party};
 use proto::Problem;
 use rusqlite::Connection;
 use rusqlite::types::Type;
+use seams::sync::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -150,7 +151,7 @@ impl Results {
 
     /// Allocates an id for a file or a failure. Ids always increase.
     pub fn next_id(&self) -> u64 {
-        let (now, mut last) = (first_id_at(self.engine.client().now()), lock(&self.last_id));
+        let (now, mut last) = (first_id_at(self.engine.client().now()), self.last_id.lock());
         *last = now.max(last.saturating_add(1));
         *last
     }
@@ -169,10 +170,6 @@ impl Results {
         let result = self.database.run(|it| in_transaction(it, job).map_err(|fault| disk_failed(FILE_NAME, fault)));
         async move { result.await.map_err(|error| disk_failed(FILE_NAME, error))? }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn first_id_at(time: LogTime) -> u64 {

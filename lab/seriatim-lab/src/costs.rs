@@ -1,10 +1,9 @@
 //! A node whose gateway delays submissions by a cost model, so that benchmarks reproduce what the model predicts.
 
-use std::sync::{Mutex, PoisonError};
-
 use bytes::Bytes;
 use client::strategy::{Cost, CostModel, WorkClock};
 use node::gateway::SubmissionDelays;
+use seams::sync::Mutex;
 use tokio::time::Instant;
 
 /// Computes how long a gateway delays each submission under a cost model.
@@ -24,7 +23,7 @@ impl ModelledCosts {
 impl SubmissionDelays for ModelledCosts {
     fn admission_time(&self, members: &[Bytes]) -> Instant {
         let now = self.started_at.elapsed();
-        let mut clock = self.clock.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clock = self.clock.lock();
         let due = members.iter().map(|member| clock.take_in(now, Cost::of(member))).max();
         self.started_at + due.unwrap_or(now)
     }

@@ -1,8 +1,9 @@
 //! A TCP proxy that a test can redirect, to simulate a load balancer or a second address of a node.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use seams::sync::Mutex;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
@@ -33,7 +34,7 @@ impl TcpProxy {
         let accept_task = tokio::spawn(async move {
             let mut tasks = JoinSet::new();
             while let Ok((client, _)) = listener.accept().await {
-                let mut state = shared.lock().unwrap();
+                let mut state = shared.lock();
                 let connection = tasks.spawn(forward(client, state.target));
                 state.connections.push(connection);
             }
@@ -47,22 +48,22 @@ impl TcpProxy {
 
     /// Changes the target of new connections only.
     pub fn redirect(&self, target: SocketAddr) {
-        self.state.lock().unwrap().target = target;
+        self.state.lock().target = target;
     }
 
     /// Closes the established connections.
     pub fn disconnect(&self) {
-        self.state.lock().unwrap().connections.iter().for_each(AbortHandle::abort);
+        self.state.lock().connections.iter().for_each(AbortHandle::abort);
     }
 
     /// How many connections were accepted.
     pub fn accepted_count(&self) -> usize {
-        self.state.lock().unwrap().connections.len()
+        self.state.lock().connections.len()
     }
 
     /// The connections that are still open, numbered from 0 in the order of their arrival.
     pub fn open_connections(&self) -> Vec<usize> {
-        let connections = &self.state.lock().unwrap().connections;
+        let connections = &self.state.lock().connections;
         (0..connections.len()).filter(|number| !connections[*number].is_finished()).collect()
     }
 }

@@ -4,11 +4,12 @@
 //! Reports are held in memory only. Each process repeats its report every few seconds, so a restarted node soon has one again.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::MutexGuard;
 use std::time::{Duration, SystemTime};
 
 use futures::future::join_all;
 use proto::{Problem, ProblemKind, wire};
+use seams::sync::Mutex;
 use service::health::HealthReport;
 use tokio::time::{Instant, timeout};
 
@@ -49,7 +50,7 @@ impl BackupReports {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<(wire::BackupReport, Instant)>> {
-        self.0.lock().expect("no holder panics")
+        self.0.lock()
     }
 }
 
@@ -59,7 +60,7 @@ pub(super) struct ProverReports(Mutex<BTreeMap<ledger::Party, (wire::ProverRepor
 
 impl ProverReports {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ledger::Party, (wire::ProverReport, Instant)>> {
-        self.0.lock().expect("no holder panics")
+        self.0.lock()
     }
 }
 

@@ -6,13 +6,14 @@
 //! few such clients.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use proto::{Problem, wire};
 use seams::meters::Counter;
 use seams::stages::Stage;
+use seams::sync::Mutex;
 use seams::traces::Arrival;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
@@ -119,7 +120,7 @@ impl FairQueue {
 
     /// Adjusts the lanes to the window. Permits that are in use are removed by a later call.
     pub(super) fn resize(&self, window: Window) {
-        let mut extra_permits = self.extra_permits.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut extra_permits = self.extra_permits.lock();
         let lanes = [(&self.bulk, window.extra_bulk_pieces), (&self.light, window.extra_light_pieces)];
         for (extra_permits, (lane, target)) in extra_permits.iter_mut().zip(lanes) {
             if target > *extra_permits {

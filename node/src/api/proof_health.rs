@@ -80,7 +80,7 @@ impl Api {
             BatchConsumer::Proofs => &self.0.oldest_unattested_batch,
             BatchConsumer::Archive => &self.0.oldest_unarchived_batch,
         };
-        cache.lock().expect("no holder panics")
+        cache.lock()
     }
 
     fn archive_overdue_warning(&self) -> Option<String> {

@@ -2,7 +2,7 @@
 //! decides which data the reader may see.
 
 use std::collections::{BTreeSet, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,6 +14,7 @@ use proto::convert::Consistency;
 use proto::privacy::CredentialRefusal;
 use proto::{Problem, ProblemKind};
 use seams::offload;
+use seams::sync::Mutex;
 use service::access::has_full_read_access;
 use state::LedgerState;
 use tls::Peer;
@@ -107,17 +108,13 @@ impl Reader {
 pub(super) struct VerifiedCredentials(Mutex<HashSet<ReadCredential>>);
 
 impl VerifiedCredentials {
-    fn lock(&self) -> MutexGuard<'_, HashSet<ReadCredential>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn unverified(&self, credentials: &[ReadCredential]) -> Vec<ReadCredential> {
-        let verified = self.lock();
+        let verified = self.0.lock();
         credentials.iter().filter(|credential| !verified.contains(*credential)).copied().collect()
     }
 
     fn add(&self, credentials: Vec<ReadCredential>) {
-        let mut verified = self.lock();
+        let mut verified = self.0.lock();
         if verified.len() + credentials.len() > VERIFIED_CREDENTIALS_MAX {
             verified.clear();
         }

@@ -1,10 +1,11 @@
 //! Tracks bundles on their way into the log: those that no leader has accepted, and those that the leader is slow to commit.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use ledger::BundleDigest;
+use seams::sync::Mutex;
 use sequencer::Status;
 use tokio::time::Instant;
 
@@ -61,7 +62,7 @@ impl Deliveries {
     }
 
     fn state(&self) -> MutexGuard<'_, DeliveryState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,9 +1,10 @@
 //! Reports applied bundles to the gateway tasks that wait for them.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use ledger::BundleDigest;
+use seams::sync::Mutex;
 use state::AppliedEntry;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -38,7 +39,7 @@ impl BundleWaiters {
         bundle: BundleDigest,
     ) -> (WaitingGuard, mpsc::Receiver<Arc<AppliedBundle>>) {
         let (sender, receiver) = mpsc::channel(RESULT_CHANNEL_CAPACITY);
-        self.bundles.lock().expect("no holder panics").entry(bundle).or_default().push(sender.clone());
+        self.bundles.lock().entry(bundle).or_default().push(sender.clone());
         (WaitingGuard { waiting: Arc::clone(self), bundle, sender }, receiver)
     }
 }
@@ -53,7 +54,7 @@ pub(super) struct WaitingGuard {
 
 impl Drop for WaitingGuard {
     fn drop(&mut self) {
-        let mut bundles = self.waiting.bundles.lock().expect("no holder panics");
+        let mut bundles = self.waiting.bundles.lock();
         let senders = bundles.get_mut(&self.bundle).expect("a bundle is registered until its last guard is dropped");
         let registered = senders.len();
         senders.retain(|sender| !sender.same_channel(&self.sender));
@@ -67,7 +68,7 @@ impl Drop for WaitingGuard {
 impl Observer for BundleWaiters {
     fn applied(&self, _index: u64, entry: &AppliedEntry, started_at: Instant) {
         let Some(bundle) = entry.bundle else { return };
-        let bundles = self.bundles.lock().expect("no holder panics");
+        let bundles = self.bundles.lock();
         let Some(senders) = bundles.get(&bundle) else { return };
         let decided = Arc::new(AppliedBundle { entry: entry.clone(), started_at, finished_at: Instant::now() });
         for sender in senders {

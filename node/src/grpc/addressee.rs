@@ -1,11 +1,12 @@
 //! Refuses client calls that are addressed to a different ledger, or to a different incarnation of this ledger.
 
-use std::sync::{LazyLock, Mutex, PoisonError};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use proto::Problem;
 use proto::addressee::{Addressee, LedgerMismatch};
 use seams::meters::Counter;
+use seams::sync::Mutex;
 use tokio::time::Instant;
 use tonic::service::Interceptor;
 use tonic::{Request, Status};
@@ -47,7 +48,7 @@ fn record_refusal(problem: &Problem) {
         return;
     }
     REFUSED_CALLS.count.add(1);
-    let mut logged_at = REFUSED_CALLS.logged_at.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut logged_at = REFUSED_CALLS.logged_at.lock();
     if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
         *logged_at = Some(Instant::now());
         let (why, refused) = (&problem.message, REFUSED_CALLS.count.get());

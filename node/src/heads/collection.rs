@@ -5,7 +5,6 @@
 //! responded promptly again.
 
 use std::collections::BTreeSet;
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -51,7 +50,7 @@ impl<'a> SignatureCollection<'a> {
         let Some(grace_end) = self.grace_end else { return self.next().await };
         self.awaited_members.first()?;
         timeout_at(grace_end, self.next()).await.unwrap_or_else(|_elapsed| {
-            self.lock_overdue_members().extend(&self.awaited_members);
+            self.heads.overdue_members.lock().extend(&self.awaited_members);
             None
         })
     }
@@ -61,7 +60,7 @@ impl<'a> SignatureCollection<'a> {
         let (node, response) = self.calls.next().await?;
         self.awaited_members.remove(&node);
         if response.is_some() && self.grace_end.is_none_or(|end| Instant::now() < end) {
-            self.lock_overdue_members().remove(&node);
+            self.heads.overdue_members.lock().remove(&node);
         }
         Some((node, response))
     }
@@ -76,15 +75,11 @@ impl<'a> SignatureCollection<'a> {
         if !has_majority || self.grace_end.is_some() || is_injected(InjectedBug::ReceiptWaitsForAll) {
             return;
         }
-        let (round_trips, overdue) = (self.heads.round_trips.by_member(), self.lock_overdue_members());
+        let (round_trips, overdue) = (self.heads.round_trips.by_member(), self.heads.overdue_members.lock());
         let furthest = self.signers.iter().filter_map(|node| round_trips.get(node)).max();
         let is_further =
             |node: &NodeId| round_trips.get(node).zip(furthest).is_some_and(|(it, to)| *it > *to + SAME_REGION_RTT_MAX);
         self.awaited_members.retain(|node| voters.contains_key(node) && !overdue.contains(node) && !is_further(node));
         self.grace_end = Some(Instant::now() + GRACE_PERIOD);
-    }
-
-    fn lock_overdue_members(&self) -> MutexGuard<'a, BTreeSet<NodeId>> {
-        self.heads.overdue_members.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

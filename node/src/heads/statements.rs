@@ -4,7 +4,6 @@
 //! and is distinguished by a leading tag. Older binaries refuse the request.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
@@ -15,6 +14,7 @@ use ledger::policy::{PolicyId, PolicyStatement, SignedPolicyStatement};
 use ledger::signature::SigningKey;
 use ledger::{AssetDescription, AssetType, Sequence};
 use seams::CallError;
+use seams::sync::Mutex;
 use state::LedgerState;
 use tokio::time::{Instant, timeout};
 
@@ -111,10 +111,6 @@ pub(super) struct StatementCaches {
     policies: StatementCache<PolicyStatement>,
 }
 
-fn lock<T>(cache: &Mutex<T>) -> MutexGuard<'_, T> {
-    cache.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl HeadExchange {
     /// Collects the members' signatures for the first description of an asset.
     pub(crate) async fn signed_description(&self, found: (Sequence, AssetDescription)) -> SignedDescription {
@@ -139,7 +135,7 @@ impl HeadExchange {
         is_reusable: impl Fn(&S) -> bool,
     ) -> CosignedStatement<S> {
         let (status, keys) = (self.sequencer.status(), self.state.configuration().nodes.clone());
-        let cached = lock(cache).get(&statement.subject()).filter(|cached| is_reusable(&cached.statement)).cloned();
+        let cached = cache.lock().get(&statement.subject()).filter(|cached| is_reusable(&cached.statement)).cloned();
         if let Some(cached) = cached {
             let has_signed = |node| cached.signatures.iter().any(|it| keys.get(&node) == Some(&it.node));
             let is_complete = status.members.all().all(|(node, _)| node == status.id || has_signed(node));
@@ -157,7 +153,7 @@ impl HeadExchange {
         }
         let collected = CosignedStatement { statement, signatures, collected_at: Instant::now() };
         if collected.signatures.len() > status.members.all().count() / 2 {
-            let mut cache = lock(cache);
+            let mut cache = cache.lock();
             if cache.len() >= CACHED_STATEMENTS_MAX {
                 cache.clear();
             }

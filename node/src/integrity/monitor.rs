@@ -2,11 +2,12 @@
 
 use std::collections::VecDeque;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use blake3::Hasher;
 use bytes::Bytes;
 use injected_bugs::{InjectedBug, is_injected};
+use seams::sync::Mutex;
 use storage::{
     DataKind, DetachedContent, DetachedTables, FileEntry, KvChanges, KvStore, Manifest, RowExpiry, ScrubItem,
     SnapshotSink, SnapshotSource, StorageFault, Table, WriteOptions,
@@ -158,7 +159,7 @@ impl VerifyingSnapshot {
     fn read_verified(&self, file: &str, offset: u64, length: usize) -> Result<Bytes, StorageFault> {
         let piece = self.inner.read(file, offset, length)?;
         let Some(entry) = self.manifest().file(file) else { return Ok(piece) };
-        let mut partial_hashes = self.partial_hashes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut partial_hashes = self.partial_hashes.lock();
         let earlier = partial_hashes.iter().position(|(name, hasher)| name == file && hasher.count() == offset);
         let earlier = earlier.and_then(|position| partial_hashes.remove(position)).map(|(_, hasher)| hasher);
         let mut is_intact = !piece.is_empty() || offset >= entry.length();

@@ -1,10 +1,11 @@
 //! Records which voters have failed to take over, whichever node was the leader.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 use std::time::Duration;
 
 use injected_bugs::{InjectedBug, is_injected};
+use seams::sync::Mutex;
 use sequencer::NodeId;
 use tokio::time::{Instant, timeout};
 
@@ -42,6 +43,6 @@ impl TransferHistory {
     }
 
     fn failures(&self) -> MutexGuard<'_, BTreeMap<NodeId, (u32, Instant)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -4,13 +4,14 @@
 //! callers share one attempt. So a peer that returns is found within one attempt.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use proto::ProblemKind;
+use seams::sync::Mutex;
 use seams::{Address, CallError, Method};
 use tls::{Connector, Dialler, ExpectedServerRole, Identity, Role, with_lookup_problem};
 use tonic::transport::{Channel, Endpoint};
@@ -147,7 +148,7 @@ impl Channels {
     }
 
     fn attempt(&self, target: &Target) -> (u64, ConnectAttempt) {
-        let mut attempts = self.attempts();
+        let mut attempts = self.attempts.lock();
         let is_outdated =
             |attempt: &ConnectAttempt| matches!(attempt.peek(), Some(Ok((_, dialler, _))) if dialler.is_outdated());
         if let Some(attempt) = attempts.by_target.get(target).filter(|(_, attempt)| !is_outdated(attempt)) {
@@ -160,14 +161,10 @@ impl Channels {
     }
 
     fn remove_attempt(&self, target: &Target, number: u64) {
-        let mut attempts = self.attempts();
+        let mut attempts = self.attempts.lock();
         if attempts.by_target.get(target).is_some_and(|(current, _)| *current == number) {
             attempts.by_target.remove(target);
         }
-    }
-
-    fn attempts(&self) -> MutexGuard<'_, ConnectAttempts> {
-        self.attempts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

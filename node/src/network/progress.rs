@@ -8,7 +8,7 @@
 
 use std::convert::Infallible;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use futures::{Stream, StreamExt};
 use injected_bugs::{InjectedBug, is_injected};
 use proto::wire::ConnectionProgress;
 use proto::wire::internal_client::InternalClient;
+use seams::sync::Mutex;
 use seams::{CallError, Duplex};
 use service::connections::Caller;
 use tokio::sync::oneshot;
@@ -44,12 +45,12 @@ impl LinkActivity {
     /// Records that a connection has carried `bytes`. The link counts as active for as long as they would take on the
     /// slowest shared link, so occasional small messages are not mistaken for a transfer.
     pub fn record(&self, bytes: u64) {
-        let (mut until, now) = (self.0.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        let (mut until, now) = (self.0.lock(), Instant::now());
         *until = Some((until.unwrap_or(now).max(now) + shared_link_transfer_time(bytes)).min(now + ACTIVE_PERIOD_MAX));
     }
 
     pub(crate) fn is_active(&self) -> bool {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) > Some(Instant::now())
+        *self.0.lock() > Some(Instant::now())
     }
 }
 
@@ -61,7 +62,7 @@ impl TransferProgress {
     /// Records that data has moved.
     pub fn record(&self) {
         if !is_injected(InjectedBug::TimeoutIgnoresProgress) {
-            *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+            *self.0.lock() = Some(Instant::now());
         }
     }
 
@@ -85,7 +86,7 @@ impl TransferProgress {
     }
 
     fn latest(&self) -> Option<Instant> {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock()
     }
 }
 

@@ -1,12 +1,12 @@
 //! Why a message between nodes is refused, and how operators learn of it.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use proto::ProblemKind;
 use seams::CallError;
+use seams::sync::Mutex;
 use sequencer::NodeId;
 use state::StaleDisk;
 use tokio::time::Instant;
@@ -138,7 +138,7 @@ impl RefusalLog {
     /// claims.
     pub(super) fn record(&self, refusal: PeerRefusal, sender: Option<(NodeId, &str)>) {
         let Some(reason) = refusal.metric_label() else { return };
-        let mut reasons = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reasons = self.0.lock();
         let (count, logged_at) = reasons.entry(reason).or_default();
         *count += 1;
         if logged_at.is_none_or(|logged_at| logged_at.elapsed() >= LOG_INTERVAL_MIN) {
@@ -149,7 +149,7 @@ impl RefusalLog {
     }
 
     pub(super) fn counts(&self) -> Vec<(&'static str, u64)> {
-        let reasons = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let reasons = self.0.lock();
         PeerRefusal::REASONS.map(|reason| (reason, reasons.get(reason).map_or(0, |(count, _)| *count))).into()
     }
 }

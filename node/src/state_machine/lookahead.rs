@@ -3,12 +3,13 @@
 //! The applying thread never waits for a worker that has not started: it prepares such an entry itself.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use bytes::Bytes;
 use ledger::apply::DecodedBundle;
 use seams::Compute;
 use seams::stages::Stage;
+use seams::sync::Mutex;
 use state::{LedgerState, PreparedBundle};
 
 use super::with_threads;
@@ -57,7 +58,7 @@ impl Lookahead {
 
     /// Starts a worker for an entry, if there is room. Earlier entries displace later ones.
     pub(super) fn schedule(self: &Arc<Self>, index: u64, bytes: &Bytes) {
-        let mut upcoming = lock(&self.upcoming);
+        let mut upcoming = self.upcoming.lock();
         if bytes.len() <= self.inline_bytes_max || upcoming.contains_key(&index) {
             return;
         }
@@ -68,7 +69,7 @@ impl Lookahead {
         let entry = Arc::new(UpcomingEntry { bytes: bytes.clone(), preparation: Mutex::default() });
         upcoming.insert(index, Arc::clone(&entry));
         drop(upcoming);
-        let (lookahead, bundles_to_free) = (Arc::clone(self), std::mem::take(&mut *lock(&self.bundles_to_free)));
+        let (lookahead, bundles_to_free) = (Arc::clone(self), std::mem::take(&mut *self.bundles_to_free.lock()));
         self.compute.speculate(Box::new(move || {
             Stage::Prepare.measure(|| {
                 drop(bundles_to_free);
@@ -81,7 +82,7 @@ impl Lookahead {
     /// leader has replaced it.
     pub(super) fn take(&self, index: u64, bytes: &Bytes) -> Option<PreparedBundle> {
         let entry = {
-            let mut upcoming = lock(&self.upcoming);
+            let mut upcoming = self.upcoming.lock();
             upcoming.retain(|scheduled, _| *scheduled >= index);
             upcoming
                 .remove(&index)
@@ -91,14 +92,14 @@ impl Lookahead {
     }
 
     pub(super) fn free_later(&self, applied: DecodedBundle) {
-        let mut bundles_to_free = lock(&self.bundles_to_free);
+        let mut bundles_to_free = self.bundles_to_free.lock();
         if bundles_to_free.len() < BUNDLES_TO_FREE_MAX {
             bundles_to_free.push(applied);
         }
     }
 
     fn prepare<'a>(&self, entry: &'a UpcomingEntry) -> MutexGuard<'a, Preparation> {
-        let mut preparation = lock(&entry.preparation);
+        let mut preparation = entry.preparation.lock();
         if !preparation.is_done {
             let prepare =
                 || with_threads(&*self.compute, entry.bytes.len(), |threads| self.state.prepare(threads, &entry.bytes));
@@ -106,8 +107,4 @@ impl Lookahead {
         }
         preparation
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::fetch::{PAUSE_MAX, REPORT_INTERVAL};
 use super::messages::{PIECE_BYTES, StateRequest, StateResponse, TRANSFER_TIMEOUT};
-use super::{Fetcher, LocatedState, lock};
+use super::{Fetcher, LocatedState};
 
 /// The number of times that a chunk is requested from each source before the whole download is abandoned.
 const CHUNK_ATTEMPTS_MAX: usize = 10;
@@ -98,7 +98,7 @@ impl Fetcher {
                 if Instant::now() >= report_due {
                     report_due = Instant::now() + REPORT_INTERVAL;
                     tracing::info!(?part, "fetching the state: {number} of {} chunks", chunks.len());
-                    *lock(&self.activity) = Some(format!("fetched {number} of {} chunks so far", chunks.len()));
+                    *self.activity.lock() = Some(format!("fetched {number} of {} chunks so far", chunks.len()));
                 }
             }
         }

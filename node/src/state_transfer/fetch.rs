@@ -1,19 +1,20 @@
 //! Asks the peers to export and hash a state, and decides whether this node can trust that state.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use ledger::{ClusterId, Hash};
+use seams::sync::Mutex;
 use seams::{Address, Compute};
 use sequencer::{Members, NodeId};
 use state::StatePart;
 use tokio::time::{Instant, sleep};
 
+use super::COSIGNERS_MIN;
 use super::cosigners::Cosigners;
 use super::messages::{SignedStateHashes, StateRequest, StateResponse};
-use super::{COSIGNERS_MIN, lock};
 use crate::peers::Peers;
 use crate::replica::ReplicaOptions;
 
@@ -171,7 +172,7 @@ impl Fetcher {
 
     /// The progress of the download, if it has changed since the last call.
     pub(crate) fn take_activity(&self) -> Option<String> {
-        lock(&self.activity).take()
+        self.activity.lock().take()
     }
 
     /// Locates a state that two members have co-signed, or that the operator has accepted. The error describes the

@@ -6,7 +6,7 @@ use sequencer::StateOffer;
 use tokio::time::{Instant, sleep};
 
 use super::fetch::{PAUSE_MAX, PAUSE_MIN, REPORT_INTERVAL};
-use super::{FetchFault, FetchGoal, FetchProgress, StateTransfer, StateTransferDependencies, lock};
+use super::{FetchFault, FetchGoal, FetchProgress, StateTransfer, StateTransferDependencies};
 
 impl StateTransfer {
     /// Fetches and installs a co-signed state whenever an offer from the leader is deferred. Never returns.
@@ -21,11 +21,11 @@ impl StateTransfer {
                     report_due = Instant::now() + REPORT_INTERVAL;
                     tracing::warn!("this node is waiting for a trusted copy of the state: {obstacle}");
                 }
-                *lock(&self.dependencies.fetcher.activity) = Some(obstacle);
+                *self.dependencies.fetcher.activity.lock() = Some(obstacle);
                 sleep(pause).await;
                 pause = PAUSE_MAX.min(pause * 2);
             }
-            *lock(&self.dependencies.fetcher.activity) = None;
+            *self.dependencies.fetcher.activity.lock() = None;
         }
     }
 

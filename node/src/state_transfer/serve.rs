@@ -11,8 +11,8 @@ use state::{LedgerState, SIGNED_CHANGES_MAX, SNAPSHOT_POINT_ENTRY, StateExport, 
 use storage::StorageFault;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::StateTransfer;
 use super::messages::{PIECE_BYTES, STATE_TRANSFER_PREFIX, SignedStateHashes, StateRequest, StateResponse};
-use super::{StateTransfer, lock};
 
 /// How long the leader waits for the commit of the entry that makes the members export their state.
 const EXPORT_ENTRY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -34,7 +34,7 @@ impl StateTransfer {
         let Some(request) = request.filter(is_served) else {
             return STATE_TRANSFER_PREFIX.encode(&StateResponse::Absent);
         };
-        *lock(&self.last_request_at) = Instant::now();
+        *self.last_request_at.lock() = Instant::now();
         let response = match request {
             StateRequest::Members { first_change } => self.members_response(first_change).await,
             StateRequest::CommonCopy { index_min } => self.export_on_all_members(index_min).await,
@@ -56,7 +56,7 @@ impl StateTransfer {
     pub(super) async fn remove_unused_exports(self: Arc<Self>) {
         loop {
             sleep(EXPORT_IDLE_TIMEOUT).await;
-            if lock(&self.last_request_at).elapsed() >= EXPORT_IDLE_TIMEOUT
+            if self.last_request_at.lock().elapsed() >= EXPORT_IDLE_TIMEOUT
                 && !self.dependencies.state.exports().is_empty()
             {
                 self.with_state(LedgerState::drop_exports).await;
@@ -136,7 +136,7 @@ impl StateTransfer {
         }
         let Some(export) = self.export_at(index) else { return Ok(None) };
         let Some(hashes) = export.hashes() else {
-            if lock(&self.exports_being_hashed).insert(index) {
+            if self.exports_being_hashed.lock().insert(index) {
                 drop(seams::tasks::spawn(Arc::clone(self).hash_export(index)));
             }
             return Ok(Some(StateResponse::Hashing));
@@ -157,7 +157,7 @@ impl StateTransfer {
                 break;
             }
         }
-        lock(&self.exports_being_hashed).remove(&index);
+        self.exports_being_hashed.lock().remove(&index);
     }
 
     async fn read_chunk_piece(

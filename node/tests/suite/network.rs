@@ -1,13 +1,14 @@
 //! The network between roles, over loopback connections.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use node::grpc;
 use node::network::{GrpcTransport, InternalServer};
+use seams::sync::Mutex;
 use seams::{Address, BoxFuture, CallError, Duplex, Method, Service, Transport};
 use service::connections::LimitedListener;
 use tokio::net::TcpListener;
@@ -122,7 +123,7 @@ struct BlockingEcho(Mutex<mpsc::Receiver<()>>);
 impl Service for BlockingEcho {
     fn handle(&self, method: Method, body: Bytes) -> BoxFuture<'static, Result<Bytes, CallError>> {
         if method == Method::Forward {
-            self.0.lock().unwrap().recv().unwrap();
+            self.0.lock().recv().unwrap();
         }
         Echo.handle(Method::Status, body)
     }

@@ -1,10 +1,10 @@
 //! A prover's metrics, and the state that its tasks share.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use checker::attestation::ProofStatistics;
 use ledger::Head;
+use seams::sync::Mutex;
 
 /// The number of recent batches whose attestation lag is retained.
 const LAG_SAMPLES_MAX: usize = 4_096;
@@ -70,12 +70,8 @@ pub(crate) struct ProverState {
 }
 
 impl ProverState {
-    fn lock(&self) -> MutexGuard<'_, ProverStateInner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn metrics(&self) -> AttesterMetrics {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let mut lags: Vec<u64> = inner.lags_ms.iter().copied().collect();
         lags.sort_unstable();
         let percentile = |percent: usize| {
@@ -88,26 +84,26 @@ impl ProverState {
 
     /// Whether the ledger has an attestation of this prover.
     pub(crate) fn has_attested(&self) -> bool {
-        self.lock().metrics.attested_batch > 0
+        self.inner.lock().metrics.attested_batch > 0
     }
 
     /// The batch before the first one that this key failed to prove.
     pub(crate) fn batch_before_gap(&self) -> Option<u64> {
-        let metrics = &self.lock().metrics;
+        let metrics = &self.inner.lock().metrics;
         metrics.refuted_batch.into_iter().chain(metrics.inconclusive_batch).min()?.checked_sub(1)
     }
 
     pub(crate) fn newest_batch(&self) -> u64 {
-        self.lock().metrics.newest_batch
+        self.inner.lock().metrics.newest_batch
     }
 
     pub(crate) fn update(&self, update: impl FnOnce(&mut AttesterMetrics)) {
-        update(&mut self.lock().metrics);
+        update(&mut self.inner.lock().metrics);
     }
 
     /// Records the head of a batch that was proved.
     pub(crate) fn record_proved(&self, head: Head) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.heads.insert(head.batch, head);
         while inner.heads.len() > PROVED_HEADS_MAX {
             inner.heads.pop_first();
@@ -116,12 +112,12 @@ impl ProverState {
 
     /// The head of a batch that was proved recently.
     pub(crate) fn proved_head(&self, batch: u64) -> Option<Head> {
-        self.lock().heads.get(&batch).copied()
+        self.inner.lock().heads.get(&batch).copied()
     }
 
     /// Records the attestation lag of batches with these log times, whose attestation has just been committed.
     pub(crate) fn record_attested(&self, now_ms: u64, log_times_ms: impl Iterator<Item = u64>) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.lags_ms.extend(log_times_ms.map(|log_time| now_ms.saturating_sub(log_time)));
         while inner.lags_ms.len() > LAG_SAMPLES_MAX {
             inner.lags_ms.pop_front();
@@ -131,7 +127,7 @@ impl ProverState {
     /// Records that a node served invalid data. Only the first fault of each node is stored. Returns whether this was
     /// the first.
     pub(crate) fn mark_faulty(&self, node: &str, description: String) -> bool {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let new = !inner.metrics.faulty_nodes.contains_key(node);
         inner.metrics.faulty_nodes.entry(node.to_owned()).or_insert(description);
         new
@@ -139,7 +135,7 @@ impl ProverState {
 
     /// Records whether a node responded to the last request.
     pub(crate) fn record_reachability(&self, node: &str, responded: bool) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if responded {
             inner.unreachable_nodes.remove(node);
         } else {
@@ -148,10 +144,10 @@ impl ProverState {
     }
 
     pub(crate) fn is_unreachable(&self, node: &str) -> bool {
-        self.lock().unreachable_nodes.contains(node)
+        self.inner.lock().unreachable_nodes.contains(node)
     }
 
     pub(crate) fn is_faulty(&self, node: &str) -> bool {
-        self.lock().metrics.faulty_nodes.contains_key(node)
+        self.inner.lock().metrics.faulty_nodes.contains_key(node)
     }
 }

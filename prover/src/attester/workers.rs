@@ -3,10 +3,11 @@
 use std::collections::VecDeque;
 use std::io;
 use std::num::NonZeroUsize;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, MutexGuard, mpsc};
 use std::thread::{self, JoinHandle};
 
 use seams::stages::Stage;
+use seams::sync::{Condvar, Mutex};
 
 type WorkerJob = Box<dyn FnOnce() + Send>;
 /// The queued jobs. A `None` entry tells one worker thread to exit.
@@ -85,13 +86,10 @@ impl Drop for Workers {
 
 impl WorkQueue {
     fn next(&self) -> Option<WorkerJob> {
-        self.changed
-            .wait_while(self.jobs(), |jobs| jobs.is_empty())
-            .unwrap_or_else(PoisonError::into_inner)
-            .pop_front()?
+        self.changed.wait_while(self.jobs(), |jobs| jobs.is_empty()).pop_front()?
     }
 
     fn jobs(&self) -> MutexGuard<'_, WorkerJobs> {
-        self.jobs.lock().unwrap_or_else(PoisonError::into_inner)
+        self.jobs.lock()
     }
 }

@@ -1,8 +1,8 @@
 //! The followers that wait for the leader's messages. While there are any, pipelines delay no commit notice.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use seams::sync::Mutex;
 use tokio::time::Instant;
 
 /// A follower that has waited for a commit is expected to do so again for this long.
@@ -15,13 +15,10 @@ pub(crate) struct CommitWaiters {
 
 impl CommitWaiters {
     pub(crate) fn record_waiting_follower(&self) {
-        *self.last_waited_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        *self.last_waited_at.lock() = Some(Instant::now());
     }
 
     pub(super) fn has_waiting_followers(&self) -> bool {
-        self.last_waited_at
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .is_some_and(|at| at.elapsed() < FOLLOWER_WAIT_WINDOW)
+        self.last_waited_at.lock().is_some_and(|at| at.elapsed() < FOLLOWER_WAIT_WINDOW)
     }
 }

@@ -5,10 +5,11 @@
 //! in a crash. The simulator in crate `chaos-tests` covers more.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::support::{ToyCluster, fast_options, propose, simulate};
+use seams::sync::Mutex;
 use sequencer::{ProposeFault, Sequencer, SequencerOptions};
 use tokio::time::sleep;
 
@@ -47,11 +48,11 @@ fn spawn_proposal(node: Sequencer, entry: String, acknowledged: AcknowledgedEntr
     drop(tokio::spawn(async move {
         match propose(&node, &entry).await {
             Ok(response) => {
-                let previous = acknowledged.lock().unwrap().insert(response.id.index, entry);
+                let previous = acknowledged.lock().insert(response.id.index, entry);
                 assert_eq!(previous, None, "two entries at {}", response.id);
             }
             Err(ProposeFault::Unknown(_)) => {}
-            Err(_) => refused.lock().unwrap().push(entry),
+            Err(_) => refused.lock().push(entry),
         }
     }));
 }
@@ -120,11 +121,11 @@ async fn run_seed(seed: u64) -> usize {
         .into_iter()
         .map(|(id, entry)| (id.index, String::from_utf8(entry.to_vec()).unwrap()))
         .collect();
-    let acknowledged = acknowledged.lock().unwrap();
+    let acknowledged = acknowledged.lock();
     for (index, entry) in acknowledged.iter() {
         assert_eq!(log.get(index), Some(entry), "seed {seed}: acknowledged at {index}");
     }
-    for entry in refused.lock().unwrap().iter() {
+    for entry in refused.lock().iter() {
         assert!(log.values().all(|applied| applied != entry), "seed {seed}: refused and applied: {entry}");
     }
     acknowledged.len()

@@ -1,9 +1,10 @@
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::poll;
 use ledger::Limits;
+use seams::sync::Mutex;
 use seams::{CallError, Compute, Inline, Method, Service};
 use validator::message::{REFUSED_MALFORMED, REFUSED_METHOD, REFUSED_OVERLOADED, ValidateReply, ValidateRequest};
 use validator::{ServiceOptions, ValidatorService};
@@ -70,7 +71,7 @@ impl std::fmt::Debug for ManualCompute {
 
 impl Compute for ManualCompute {
     fn execute(&self, job: ComputeJob) {
-        self.0.lock().unwrap().push(job);
+        self.0.lock().push(job);
     }
 
     fn for_each(&self, count: usize, job: &(dyn Fn(usize) + Sync)) {
@@ -97,7 +98,7 @@ async fn requests_beyond_the_limit_are_refused_until_a_permit_is_free() {
     assert_eq!(service.metrics().busy, 2);
     let (code, _, retry_after) = expect_refusal(service.validate(request.clone()).await);
     assert_eq!((code, retry_after), (REFUSED_OVERLOADED, Some(Duration::from_millis(30))));
-    let jobs = std::mem::take(&mut *compute.0.lock().unwrap());
+    let jobs = std::mem::take(&mut *compute.0.lock());
     jobs.into_iter().for_each(|job| job());
     second.await.unwrap();
     let metrics = service.metrics();

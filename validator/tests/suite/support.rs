@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use ledger::signature::SigningKey;
 use ledger::{
     AssetType, AtomicGroupId, Body, Command, Intent, Limits, LogTime, Party, Quantity, Sequence, Signature, Transaction,
 };
+use seams::sync::Mutex;
 use seams::{Address, BoxFuture, CallError, Compute, Duplex, Entropy, Inline, Method, Service, Transport};
 use validator::{PoolOptions, ServiceOptions, ValidatorPool, ValidatorService};
 
@@ -159,23 +160,23 @@ impl MemoryNetwork {
     pub(crate) fn register(&self, address: &Address, service: Arc<dyn Service>) {
         let delay = Duration::from_millis(10);
         let endpoint = Endpoint { service, delay, tamper: None, tamper_request: None, hangs: false };
-        self.endpoints.lock().unwrap().insert(address.clone(), endpoint);
+        self.endpoints.lock().insert(address.clone(), endpoint);
     }
 
     pub(crate) fn update_endpoint(&self, address: &Address, change: impl FnOnce(&mut Endpoint)) {
-        change(self.endpoints.lock().unwrap().get_mut(address).unwrap());
+        change(self.endpoints.lock().get_mut(address).unwrap());
     }
 
     pub(crate) fn remove(&self, address: &Address) -> Endpoint {
-        self.endpoints.lock().unwrap().remove(address).unwrap()
+        self.endpoints.lock().remove(address).unwrap()
     }
 
     pub(crate) fn restore(&self, address: &Address, endpoint: Endpoint) {
-        self.endpoints.lock().unwrap().insert(address.clone(), endpoint);
+        self.endpoints.lock().insert(address.clone(), endpoint);
     }
 
     pub(crate) fn call_count(&self, address: &Address) -> u64 {
-        self.calls.lock().unwrap().get(address).copied().unwrap_or(0)
+        self.calls.lock().get(address).copied().unwrap_or(0)
     }
 }
 
@@ -187,8 +188,8 @@ impl Transport for MemoryNetwork {
         body: Bytes,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, CallError>> {
-        *self.calls.lock().unwrap().entry(to.clone()).or_default() += 1;
-        let Some(endpoint) = self.endpoints.lock().unwrap().get(to).cloned() else {
+        *self.calls.lock().entry(to.clone()).or_default() += 1;
+        let Some(endpoint) = self.endpoints.lock().get(to).cloned() else {
             return async { Err(CallError::Unreachable("nobody is there".to_owned())) }.boxed();
         };
         let response = async move {

@@ -9,7 +9,6 @@ use crate::check::CheckResults;
 use crate::check::availability::{AvailabilityWindow, has_connected_majority};
 use crate::live::cli_name;
 use crate::live::network::LinkEnd;
-use crate::rng::lock;
 
 /// How long the next fault waits for nodes to catch up, or for the workloads to commit.
 const STABILISATION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -21,12 +20,12 @@ impl LiveNemesis<'_> {
     pub(super) async fn hold_fault(&self, impaired: &[usize], duration_min: Duration) -> Duration {
         let started_at = Instant::now();
         if self.must_be_available(impaired) {
-            let current = lock(&self.fault_spans).last().map(|span| span.name.clone());
+            let current = self.fault_spans.lock().last().map(|span| span.name.clone());
             let overlapping = self.overlapping_fault.as_ref().map(|(_, kind, _)| cli_name(kind));
             let fault = current.into_iter().chain(overlapping).collect::<Vec<_>>().join(" with ");
             let mut findings = CheckResults::default();
             let window = self.monitor.observe(&fault, duration_min, &mut findings).await;
-            lock(&self.availability_windows).push((window, findings));
+            self.availability_windows.lock().push((window, findings));
         } else {
             sleep(duration_min).await;
         }
@@ -72,7 +71,7 @@ impl LiveNemesis<'_> {
 
     /// All findings of the nemesis, and the windows in which it checked availability.
     pub(in crate::live) fn finish(mut self) -> (CheckResults, Vec<AvailabilityWindow>) {
-        let (windows, verdicts): (Vec<_>, Vec<_>) = lock(&self.availability_windows).drain(..).unzip();
+        let (windows, verdicts): (Vec<_>, Vec<_>) = self.availability_windows.lock().drain(..).unzip();
         verdicts.into_iter().for_each(|verdict| self.findings.extend(verdict));
         (self.findings, windows)
     }

@@ -12,7 +12,6 @@ use crate::check::CheckResults;
 use crate::check::progress::RequiredProgress;
 use crate::impairments::{Impairments, PAUSE_INTERVAL};
 use crate::live::links::slot_number;
-use crate::rng::lock;
 
 /// The minimum duration of an impairment: long enough for the leader, and then its successor, to step down.
 const DURATION_MIN: Duration = Duration::from_secs(8);
@@ -65,7 +64,7 @@ impl LiveNemesis<'_> {
         }
         let mut findings = CheckResults::default();
         let window = self.monitor.with_allowance(required.allowance).observe(fault, DURATION_MIN, &mut findings).await;
-        lock(&self.availability_windows).push((window, findings));
+        self.availability_windows.lock().push((window, findings));
     }
 
     async fn highest_term(&self) -> u64 {

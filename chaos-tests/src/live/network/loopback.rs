@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::sync::Mutex;
+
+use seams::sync::Mutex;
 
 use super::{LinkEnd, ProcessAddresses};
-use crate::rng::lock;
 
 /// The loopback network, which identifies link ends by process id.
 #[derive(Debug, Default)]
@@ -25,14 +25,14 @@ pub(super) fn allocate_addresses() -> io::Result<ProcessAddresses> {
 
 impl Loopback {
     pub(super) fn register_process(&self, pid: u32, link_end: LinkEnd) {
-        let mut pids = lock(&self.pids);
+        let mut pids = self.pids.lock();
         pids.retain(|_, other| *other != link_end);
         pids.insert(pid, link_end);
     }
 
     /// Identifies the process that opened a connection, by asking the kernel which process owns the socket.
     pub(super) fn identify_peer(&self, peer: SocketAddr, local_address: SocketAddr) -> LinkEnd {
-        let pids = lock(&self.pids).clone();
+        let pids = self.pids.lock().clone();
         relay::connection_owner(peer, local_address, pids).unwrap_or(LinkEnd::Clients)
     }
 }

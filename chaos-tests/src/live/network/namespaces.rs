@@ -21,12 +21,11 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::sync::Mutex;
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+use seams::sync::Mutex;
 
 use super::{LinkEnd, ProcessAddresses};
-use crate::rng::lock;
 
 /// The address from which the runner connects to processes directly, bypassing the proxies.
 const HUB_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 1);
@@ -176,7 +175,7 @@ impl Namespaces {
             &inside,
             &format!("link set lo up\naddr add {address}/{SUBNET_PREFIX_LENGTH} dev eth0\nlink set eth0 up\n"),
         )?;
-        lock(&self.process_namespaces).insert(link_end, inside);
+        self.process_namespaces.lock().insert(link_end, inside);
         let at = |address: Ipv4Addr, port| SocketAddr::from((address, port));
         Ok(ProcessAddresses {
             grpc: at(address, GRPC_PORT),
@@ -189,14 +188,15 @@ impl Namespaces {
     /// it is suspended, when the thread that started it exits, so that thread must last for the whole run.
     pub(super) fn command(&self, link_end: LinkEnd, executable: &Path) -> Vec<OsString> {
         let namespace =
-            lock(&self.process_namespaces).get(&link_end).map_or_else(|| namespace_path(&self.hub), namespace_path);
+            self.process_namespaces.lock().get(&link_end).map_or_else(|| namespace_path(&self.hub), namespace_path);
         let entered = format!("--net={namespace}");
         let wrapped = ["nsenter", &entered, "setpriv", "--pdeathsig", "KILL", "--"];
         wrapped.into_iter().map(OsString::from).chain([executable.into()]).collect()
     }
 
     pub(super) fn identify_peer(&self, peer: IpAddr) -> LinkEnd {
-        lock(&self.process_namespaces)
+        self.process_namespaces
+            .lock()
             .keys()
             .copied()
             .find(|link_end| address(*link_end) == peer)
@@ -204,10 +204,10 @@ impl Namespaces {
     }
 
     fn run_with_undo(&self, link_end: Option<LinkEnd>, command_line: &str, undo: String) -> io::Result<bool> {
-        let inside = lock(&self.process_namespaces);
+        let inside = self.process_namespaces.lock();
         let namespace = link_end.map_or(Some(&self.hub), |link_end| inside.get(&link_end));
         let Some(namespace) = namespace else { return Ok(false) };
-        lock(&self.undo_commands).insert((link_end, undo));
+        self.undo_commands.lock().insert((link_end, undo));
         run_ip_commands(namespace, command_line).map(|()| true)
     }
 
@@ -224,7 +224,7 @@ impl Namespaces {
     /// while its process is disconnected, unlike on a real network.
     fn isolate_proxy(&self, link_end: LinkEnd) -> io::Result<()> {
         let others: Vec<LinkEnd> =
-            lock(&self.process_namespaces).keys().copied().filter(|other| *other != link_end).collect();
+            self.process_namespaces.lock().keys().copied().filter(|other| *other != link_end).collect();
         others.into_iter().try_for_each(|other| self.cut(other, link_end).map(drop))
     }
 
@@ -242,9 +242,9 @@ impl Namespaces {
 
     /// Undoes every network fault, continuing after failures, and returns the first error.
     pub(super) fn heal(&self) -> io::Result<()> {
-        let inside = lock(&self.process_namespaces);
+        let inside = self.process_namespaces.lock();
         let mut lines: BTreeMap<Option<LinkEnd>, String> = BTreeMap::new();
-        for (link_end, line) in std::mem::take(&mut *lock(&self.undo_commands)) {
+        for (link_end, line) in std::mem::take(&mut *self.undo_commands.lock()) {
             lines.entry(link_end).or_default().push_str(&line);
         }
         let results: Vec<io::Result<()>> = lines
@@ -283,7 +283,7 @@ mod tests {
     /// created them.
     fn in_namespace<T: Send>(network: &Namespaces, link_end: LinkEnd, make: impl FnOnce() -> T + Send) -> T {
         let inside =
-            lock(&network.process_namespaces).get(&link_end).map_or(&network.hub, |inside| inside).try_clone().unwrap();
+            network.process_namespaces.lock().get(&link_end).map_or(&network.hub, |inside| inside).try_clone().unwrap();
         thread::scope(|scope| {
             scope
                 .spawn(move || {

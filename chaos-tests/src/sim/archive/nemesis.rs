@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{SimArchive, StoreCondition};
 use crate::check::Property;
-use crate::rng::{SeededRng, lock};
+use crate::rng::SeededRng;
 use crate::sim::fault::SimFault;
 use crate::sim::nemesis::{FaultSchedule, ScheduledFault, SimNemesis};
 use crate::sim::options::SimulationOptions;
@@ -72,7 +72,7 @@ impl ArchiveNemesis {
             let Some((&kind, (prover, busy))) = drawn.filter(|_| !options.skipped_faults.contains(&number)) else {
                 continue;
             };
-            lock(schedule).push(ScheduledFault { number, started_at: world.now(), kind });
+            schedule.lock().push(ScheduledFault { number, started_at: world.now(), kind });
             world.record(&TraceEvent::Fault(&format!("{kind:?}")));
             let (prover, busy) = (*prover, if kind == SimFault::InterruptArchive { &archive } else { busy });
             if kind.needs_archive() {

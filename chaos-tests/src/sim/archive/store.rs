@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
@@ -12,9 +12,10 @@ use object_store::{
     CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
     PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
 };
+use seams::sync::Mutex;
 use tokio::time::sleep;
 
-use crate::rng::{SeededRng, lock};
+use crate::rng::SeededRng;
 
 const LATENCY: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_millis(25);
 /// The share of writes that fail under [`StoreCondition::LosingResponses`], in thousandths.
@@ -49,13 +50,13 @@ impl SimStore {
     }
 
     pub(super) fn set_condition(&self, condition: StoreCondition) {
-        *lock(&self.condition) = condition;
+        *self.condition.lock() = condition;
     }
 
     /// Simulates one network hop to or from the storage: adds latency, and fails during an outage.
     async fn transmit(self) -> Result<Arc<InMemory>> {
         sleep(self.rng.duration_between(&LATENCY)).await;
-        match *lock(&self.condition) {
+        match *self.condition.lock() {
             StoreCondition::Healthy | StoreCondition::LosingResponses => Ok(self.objects),
             StoreCondition::Unavailable => Err(Error::Generic { store: "simulated", source: "an outage".into() }),
             StoreCondition::Refusing => Err(refusal_error()),
@@ -89,7 +90,7 @@ impl ObjectStore for SimStore {
         let stored = objects.put_opts(location, payload, options).await;
         self.clone().transmit().await?;
         let is_lost =
-            *lock(&self.condition) == StoreCondition::LosingResponses && self.rng.chance(LOST_RESPONSES_PER_MILLE);
+            *self.condition.lock() == StoreCondition::LosingResponses && self.rng.chance(LOST_RESPONSES_PER_MILLE);
         if is_lost { Err(refusal_error()) } else { stored }
     }
 

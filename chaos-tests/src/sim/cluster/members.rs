@@ -9,7 +9,6 @@ use sequencer::{MemberFault, NodeId};
 use tokio::time::sleep;
 
 use super::SimCluster;
-use crate::rng::lock;
 use crate::sim::world::TraceEvent;
 
 /// A change of the cluster's membership.
@@ -71,26 +70,26 @@ impl SimCluster {
 
     /// Starts a spare node, if any are left. The node is not yet a cluster member.
     pub(in crate::sim) async fn start_spare(&self) -> Option<NodeId> {
-        let new = lock(&self.0.spare_nodes).pop()?;
-        lock(&self.0.in_service).insert(new);
+        let new = self.0.spare_nodes.lock().pop()?;
+        self.0.in_service.lock().insert(new);
         self.start(new).await;
         Some(new)
     }
 
     /// Records that a node's removal has been requested, so that its exit is expected.
     pub(in crate::sim) fn mark_leaving(&self, id: NodeId) {
-        *lock(&self.0.leaving_node) = Some(id);
+        *self.0.leaving_node.lock() = Some(id);
     }
 
     /// Stops a node that was removed from the cluster.
     pub(in crate::sim) fn take_out_of_service(&self, id: NodeId) {
-        lock(&self.0.in_service).remove(&id);
+        self.0.in_service.lock().remove(&id);
         self.crash(id);
     }
 
     /// Number of spares left.
     pub fn spare_count(&self) -> usize {
-        lock(&self.0.spare_nodes).len()
+        self.0.spare_nodes.lock().len()
     }
 
     /// Whether a node is being replaced.

@@ -22,7 +22,6 @@ use validator::{PoolOptions, ServiceOptions};
 
 use super::{CLUSTER_NAME, SimCluster, initial_address};
 use crate::check::Property;
-use crate::rng::lock;
 use crate::sim::bugs::EnvironmentBug;
 use crate::sim::network::NodeIdentity;
 use crate::sim::workers::SimWorkers;
@@ -47,7 +46,7 @@ impl SimCluster {
         let group = TaskGroup::new();
         let start_count = {
             let mut process = machine.process();
-            if process.group.is_some() || !lock(&self.0.in_service).contains(&id) {
+            if process.group.is_some() || !self.0.in_service.lock().contains(&id) {
                 return;
             }
             process.start_count += 1;
@@ -246,7 +245,7 @@ impl SimCluster {
 
     /// Sets the time that a node takes to respond to a peer's status request.
     pub(in crate::sim) fn set_status_delay(&self, delay: Duration) {
-        *lock(&self.0.status_delay) = delay;
+        *self.0.status_delay.lock() = delay;
     }
 
     /// Returns the function through which `requester` fetches a peer's status. Only the fields that describe Raft
@@ -258,7 +257,7 @@ impl SimCluster {
             let (from, to) = (cluster.address(requester), cluster.address(node));
             (!cluster.0.network.is_blocked(&from, &to)).then_some(())?;
             cluster.0.network.transmit(&from, &to, None, &[]).await.then_some(())?;
-            let delay = *lock(&cluster.0.status_delay);
+            let delay = *cluster.0.status_delay.lock();
             sleep(delay).await;
             let (group, replica) = cluster.replica(node)?;
             let status = group.spawn(async move { replica.sequencer().status() }).await.ok()?;
@@ -330,7 +329,7 @@ impl SimCluster {
         let repair =
             self.integrity(id).filter(|it| machine.disk.table_corruptions() > 0 && it.restarts_for_repair(stop));
         self.crash(id);
-        if reason.contains("was removed from the cluster") && *lock(&self.0.leaving_node) == Some(id) {
+        if reason.contains("was removed from the cluster") && *self.0.leaving_node.lock() == Some(id) {
             self.0.world.record(&TraceEvent::Note(&format!("node {id} ends: {reason}")));
         } else if machine.process().is_diverged && matches!(stop, StopReason::Diverged(_)) {
             self.0.world.record(&TraceEvent::Note(&format!("node {id} is found out: {reason}")));
@@ -352,7 +351,7 @@ impl SimCluster {
             drop(tokio::spawn(async move { cluster.start_replica(id, repair).await }));
         } else {
             self.0.world.violation(Property::NoUnexpectedExits, format!("node {id} stopped: {reason}"));
-            lock(&self.0.stopped_nodes).insert(id, reason);
+            self.0.stopped_nodes.lock().insert(id, reason);
         }
     }
 }

@@ -9,7 +9,6 @@ use state::LedgerState;
 use storage::LogEngine;
 
 use super::SimCluster;
-use crate::rng::lock;
 use crate::sim::disk::SimDisk;
 
 impl SimCluster {
@@ -35,7 +34,7 @@ impl SimCluster {
     /// Makes a spare with a restored disk the only node of a cluster that has not started.
     pub(in crate::sim) fn restore_as_single_node(&self, successor: NodeId, restored_disk: &SimDisk) {
         self.disk(successor).fill_from(restored_disk);
-        *lock(&self.0.in_service) = BTreeSet::from([successor]);
-        lock(&self.0.spare_nodes).clear();
+        *self.0.in_service.lock() = BTreeSet::from([successor]);
+        self.0.spare_nodes.lock().clear();
     }
 }

@@ -11,7 +11,6 @@ use seams::{Address, Inline, TaskGroup};
 use validator::{AnnounceStatus, Announcer, ServiceOptions, ValidatorService};
 
 use super::SimCluster;
-use crate::rng::lock;
 use crate::sim::byzantine::{ByzantineValidator, ByzantineValidatorService};
 use crate::sim::delay::DelayedService;
 use crate::sim::world::TraceEvent;
@@ -64,7 +63,7 @@ impl SimCluster {
     /// Starts a validator unless it already runs.
     pub fn start_validator(&self, index: usize) {
         let Some(machine) = self.0.validators.get(index) else { return };
-        let mut running = lock(&machine.group);
+        let mut running = machine.group.lock();
         if running.is_some() {
             return;
         }
@@ -101,7 +100,7 @@ impl SimCluster {
     /// Kills a validator immediately. Returns false if it was not running.
     pub fn crash_validator(&self, index: usize) -> bool {
         let Some(machine) = self.0.validators.get(index) else { return false };
-        let Some(group) = lock(&machine.group).take() else { return false };
+        let Some(group) = machine.group.lock().take() else { return false };
         self.0.world.record(&TraceEvent::Crashed(&machine.address));
         group.abort_all();
         self.0.network.leave(&machine.address);

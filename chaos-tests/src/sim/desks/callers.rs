@@ -1,6 +1,6 @@
 //! Simulates the firms' applications, which submit orders and resubmit them at random times and by random routes.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Account, Outcome};
@@ -8,6 +8,7 @@ use desk_engine::{Caller, Engine, EngineError, Instruction, KeyOwner, Settlement
 use futures::future::join_all;
 use ledger::{AssetDescription, Quantity};
 use proto::ProblemKind;
+use seams::sync::Mutex;
 use tokio::time::sleep;
 
 use super::hosts::DeskHost;
@@ -18,7 +19,7 @@ use super::orders::{
 use super::responses::{Attempt, Auditor, SettlementJson};
 use super::venue::{HistoryPoint, SimIncarnation};
 use crate::check::Property;
-use crate::rng::{SeededRng, lock};
+use crate::rng::SeededRng;
 
 /// Each trader's initial balance of each asset, written without a decimal point.
 const INITIAL_FUNDS: u64 = 1_000_000;
@@ -75,7 +76,7 @@ impl Callers {
     }
 
     fn add_order(&self, order: impl FnOnce(u64) -> FirmOrder) -> FirmOrder {
-        let mut orders = lock(&self.orders);
+        let mut orders = self.orders.lock();
         let order = order(u64::try_from(orders.len()).unwrap_or_default());
         orders.push(order);
         order
@@ -127,7 +128,7 @@ impl Callers {
     }
 
     pub(super) fn earlier_order(&self) -> FirmOrder {
-        let orders = lock(&self.orders);
+        let orders = self.orders.lock();
         let from = if self.rng.chance(400) { orders.len().saturating_sub(RECENT_ORDERS) } else { 0 };
         *self.rng.pick(orders.get(from..).unwrap_or_default()).expect("the funds were issued by orders")
     }

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use client::party_file::{KeySource, PartyFile};
 use client::{Client, ClientBuilder, Key, KeySigner, Signer};
 use desk_engine::{DeskDisk, DeskFault, Engine, EngineOptions, KeyService, MemoryDisk, PartyFiles, StrategyChoice};
+use seams::sync::Mutex;
 use seams::{Address, TaskGroup};
 use tokio::time::sleep;
 
@@ -16,7 +17,6 @@ use super::day;
 use super::orders::{Trader, asset, symbols};
 use super::venue::Venue;
 use crate::check::Property;
-use crate::rng::lock;
 use crate::sim::clock::NodeClock;
 use crate::sim::world::{Simulation, TraceEvent};
 
@@ -71,12 +71,12 @@ impl KeyService for FirmKeys {
     fn signers(&self) -> Result<BTreeMap<String, Arc<dyn Signer>>, DeskFault> {
         let signer = |trader: &Trader| -> Arc<dyn Signer> { Arc::new(trader.key()) };
         let with_founding_key =
-            self.traders.iter().filter(|trader| !lock(&self.party_files).contains_key(trader.name()));
+            self.traders.iter().filter(|trader| !self.party_files.lock().contains_key(trader.name()));
         Ok(with_founding_key.map(|trader| (trader.name().to_owned(), signer(trader))).collect())
     }
 
     fn party_files(&self) -> Result<PartyFiles, DeskFault> {
-        Ok(lock(&self.party_files).iter().map(|(name, file)| ((*name).to_owned(), Ok(file.clone()))).collect())
+        Ok(self.party_files.lock().iter().map(|(name, file)| ((*name).to_owned(), Ok(file.clone()))).collect())
     }
 
     fn open_key(
@@ -116,7 +116,7 @@ impl DeskHost {
     }
 
     fn state(&self) -> MutexGuard<'_, HostState> {
-        lock(&self.0.state)
+        self.0.state.lock()
     }
 
     pub(super) fn address(&self) -> &Address {
@@ -128,7 +128,7 @@ impl DeskHost {
     }
 
     pub(super) fn install_party_file(&self, trader: Trader, file: &PartyFile) {
-        lock(&self.0.keys.party_files).insert(trader.name(), file.clone());
+        self.0.keys.party_files.lock().insert(trader.name(), file.clone());
     }
 
     /// Refreshes the signing policies once a second in the machine's current process, as a production desk does.

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::hosts::DeskHost;
 use super::venue::Venue;
-use crate::rng::{SeededRng, lock};
+use crate::rng::SeededRng;
 use crate::sim::fault::SimFault;
 use crate::sim::nemesis::{FaultSchedule, ScheduledFault, SimNemesis};
 use crate::sim::options::SimulationOptions;
@@ -80,7 +80,7 @@ impl DeskNemesis {
             }
             let (kind, own_rng) = (rng.pick(&kinds).copied(), rng.fork());
             let Some(kind) = kind.filter(|_| !skipped_faults.contains(&number)) else { continue };
-            lock(&self.schedule).push(ScheduledFault { number, started_at: self.world.now(), kind });
+            self.schedule.lock().push(ScheduledFault { number, started_at: self.world.now(), kind });
             self.world.record(&TraceEvent::Fault(&format!("{kind:?}")));
             if self.inject(kind, own_rng, until) {
                 self.world.count_fault(&format!("{kind:?}"));

@@ -1,16 +1,16 @@
 //! Checks the firms' requests, and the responses that they receive, against the reference model (`Books`).
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use desk_engine::{EngineError, SettlementStatus, SettlementView};
 use ledger::{EventKind, Rejection};
+use seams::sync::Mutex;
 use serde_json::Value;
 
 use super::books::{Booking, Books};
 use super::orders::{FirmOrder, OrderStep, Trader, order_number};
 use super::venue::{HistoryPoint, SimIncarnation, Venue};
 use crate::check::Property;
-use crate::rng::lock;
 use crate::sim::world::{Simulation, TraceEvent};
 
 /// A single attempt to submit one step of an order.
@@ -96,12 +96,12 @@ impl Auditor {
     }
 
     pub(super) fn attempt_count(&self) -> usize {
-        lock(&self.attempts).len()
+        self.attempts.lock().len()
     }
 
     pub(super) fn begin_attempt(&self, order: FirmOrder, step: OrderStep, route: &str) -> Attempt {
         let started_at = self.venue.now();
-        let mut attempts = lock(&self.attempts);
+        let mut attempts = self.attempts.lock();
         let attempt = Attempt { index: attempts.len(), order, step, started_at, may_have_effect: true };
         attempts.push(attempt);
         let operation = format!("{step:?} {route}, {order:?}");
@@ -115,7 +115,7 @@ impl Auditor {
 
     /// Records that the response to `attempt` said that it had no effect.
     pub(super) fn record_no_effect(&self, attempt: &Attempt) {
-        lock(&self.attempts).get_mut(attempt.index).into_iter().for_each(|attempt| attempt.may_have_effect = false);
+        self.attempts.lock().get_mut(attempt.index).into_iter().for_each(|attempt| attempt.may_have_effect = false);
     }
 
     /// Checks the response to an instruction. `response` is `None` if no response arrived.
@@ -272,7 +272,7 @@ impl Auditor {
 
     /// Checks that every ledger event was requested with the same amounts, and that no order has moved money twice.
     pub(super) fn check_books(&self) {
-        let attempts = lock(&self.attempts).clone();
+        let attempts = self.attempts.lock().clone();
         for (number, incarnation) in self.venue.incarnations().iter().enumerate() {
             for event in &incarnation.books.unexplained_events {
                 self.world.violation(Property::AsInstructed, format!("no order has {event}"));

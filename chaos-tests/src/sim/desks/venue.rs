@@ -1,14 +1,14 @@
 //! The ledger as firms see it: one cluster after another, each restored from a backup of the one before.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 
 use ledger::entry::ConfigurationChange;
 use proto::addressee::Addressee;
+use seams::sync::Mutex;
 use sequencer::NodeId;
 use tokio::time::{Duration, Instant};
 
 use super::books::Books;
-use crate::rng::lock;
 use crate::sim::cluster::{ClusterOptions, SimCluster};
 use crate::sim::disk::SimDisk;
 use crate::sim::network::SimNetwork;
@@ -80,7 +80,7 @@ impl Venue {
 
     /// Returns all incarnations of the cluster, after updating the model with new batches.
     pub(super) fn incarnations(&self) -> MutexGuard<'_, Vec<SimIncarnation>> {
-        let mut incarnations = lock(&self.incarnations);
+        let mut incarnations = self.incarnations.lock();
         if let Some(SimIncarnation { observations, books, cluster, first_retained_batch, .. }) = incarnations.last_mut()
         {
             while let Some(batch) = observations.batch(books.batch + 1) {
@@ -94,7 +94,7 @@ impl Venue {
 
     /// Calls `read` with the current incarnation.
     pub(super) fn with_current<T>(&self, read: impl FnOnce(&SimIncarnation) -> T) -> T {
-        read(lock(&self.incarnations).last().expect("a venue has at least one incarnation"))
+        read(self.incarnations.lock().last().expect("a venue has at least one incarnation"))
     }
 
     pub(super) fn now(&self) -> HistoryPoint {
@@ -131,17 +131,17 @@ impl Venue {
             .await
             .ok()?;
         let ledger = Addressee::new(cluster.identity().cluster, Some(*state.registry()?.incarnation.as_bytes()));
-        *lock(&self.backup) = Some(PreparedRestore { incarnation, batch: state.head().batch, disk, ledger });
+        *self.backup.lock() = Some(PreparedRestore { incarnation, batch: state.head().batch, disk, ledger });
         Some(())
     }
 
     pub(super) fn has_backup(&self) -> bool {
-        lock(&self.backup).as_ref().is_some_and(|backup| backup.incarnation == self.now().incarnation)
+        self.backup.lock().as_ref().is_some_and(|backup| backup.incarnation == self.now().incarnation)
     }
 
     /// Shuts the cluster down and starts a single node from the backup. Everything since the backup is lost.
     pub(super) fn restore(&self) -> Option<()> {
-        let PreparedRestore { incarnation, batch, disk, ledger } = lock(&self.backup).take()?;
+        let PreparedRestore { incarnation, batch, disk, ledger } = self.backup.lock().take()?;
         let mut incarnations = self.incarnations();
         let old = incarnations.last().filter(|_| incarnation + 1 == incarnations.len())?;
         let (network, observations) = (SimNetwork::new(&self.world), old.observations.truncated_after(batch));

@@ -4,9 +4,10 @@ mod snapshot;
 mod volume;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 
 use bytes::Bytes;
+use seams::sync::Mutex;
 use storage::kv::SNAPSHOTS_RETAINED;
 use storage::{
     DataKind, DetachedContent, DetachedTables, FileEntry, KvChanges, KvStore, Manifest, RowExpiry, ScrubItem,
@@ -15,7 +16,6 @@ use storage::{
 
 use self::snapshot::{CONTENT_FILE, SimSnapshot, SimSnapshotSink};
 use super::{CorruptFile, Corruption, DiskConditions, DiskPart, SCRUB_ITEM_BYTES, surviving_write_count};
-use crate::rng::lock;
 use crate::sim::bugs::EnvironmentBug;
 use crate::sim::world::Simulation;
 
@@ -188,7 +188,7 @@ impl KvMedium {
     }
 
     fn state(&self) -> MutexGuard<'_, KvMediumState> {
-        lock(&self.state)
+        self.state.lock()
     }
 
     pub(super) fn has_unsynced(&self) -> bool {
@@ -415,14 +415,14 @@ impl DetachedTables for SimDetachedTables {
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, StorageFault> {
         drop(lock_if_alive(&self.medium, self.generation)?);
-        self.medium.scan(&lock(&self.rows), self.corruption.as_ref(), (table, prefix, from), limit)
+        self.medium.scan(&self.rows.lock(), self.corruption.as_ref(), (table, prefix, from), limit)
     }
 
     fn write(&self, emit: &dyn Fn(&mut dyn KvChanges)) -> Result<(), StorageFault> {
         self.prepare()?;
         let mut batch = KvBatch::default();
         emit(&mut batch);
-        write(&mut lock(&self.rows), &batch);
+        write(&mut self.rows.lock(), &batch);
         Ok(())
     }
 
@@ -433,7 +433,7 @@ impl DetachedTables for SimDetachedTables {
 
     fn install(self: Box<Self>) -> Result<(), StorageFault> {
         self.prepare()?;
-        let (mut state, rows) = (self.medium.state(), std::mem::take(&mut *lock(&self.rows)));
+        let (mut state, rows) = (self.medium.state(), std::mem::take(&mut *self.rows.lock()));
         state.replace(rows, self.corruption.clone());
         Ok(())
     }

@@ -2,17 +2,17 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
 use seams::BoxFuture;
+use seams::sync::Mutex;
 use storage::{DataKind, LogBatch, LogEngine, LogMetrics, LogOp, MetaKey, ScrubItem, ScrubStep, StorageFault};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::{DiskConditions, DiskPart, SCRUB_ITEM_BYTES, surviving_write_count};
-use crate::rng::lock;
 use crate::sim::bugs::EnvironmentBug;
 use crate::sim::world::{Simulation, TraceEvent};
 
@@ -199,7 +199,7 @@ impl LogMedium {
     }
 
     fn state(&self) -> MutexGuard<'_, LogMediumState> {
-        lock(&self.state)
+        self.state.lock()
     }
 
     pub(super) fn has_unsynced(&self, predicate: impl Fn(&LogOp) -> bool) -> bool {

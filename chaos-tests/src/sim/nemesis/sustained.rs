@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::{ScheduledFault, SimNemesis};
 use crate::check::CheckResults;
 use crate::check::availability::{AvailabilityMonitor, has_connected_majority};
-use crate::rng::{SeededRng, lock};
+use crate::rng::SeededRng;
 use crate::sim::client::SimClient;
 use crate::sim::clock::NodeClock;
 use crate::sim::fault::SimFault;
@@ -118,7 +118,7 @@ impl SimNemesis {
         self.network.allow_faults();
         let mut faults = Vec::new();
         for (number, (kind, inject), rng) in plan.faults {
-            lock(&self.schedule).push(ScheduledFault { number, started_at: self.world.now(), kind });
+            self.schedule.lock().push(ScheduledFault { number, started_at: self.world.now(), kind });
             self.world.record(&TraceEvent::Fault(&format!("sustained {kind:?}")));
             faults.extend(inject(&Self { rng, ..self.clone() }).inspect(|it| self.world.count_fault(&it.description)));
         }

@@ -14,7 +14,6 @@ use seams::Address;
 use tokio::time::sleep;
 
 use super::{ATTESTATION_INTERVAL, ProverHost, Provers, ProversInner};
-use crate::rng::lock;
 use crate::sim::cluster::{ProverKey, SimCluster};
 
 /// The settings of a prover's next start.
@@ -58,7 +57,7 @@ impl ProverSetup {
 impl Provers {
     /// Reads or changes the settings of a prover's next start.
     pub fn with_setup<T>(&self, index: usize, edit: impl FnOnce(&mut ProverSetup) -> T) -> T {
-        edit(&mut lock(&self.0.machines[index].setup))
+        edit(&mut self.0.machines[index].setup.lock())
     }
 
     /// Stops a prover, even while it is starting, and waits until it has written its last checkpoint.
@@ -104,7 +103,7 @@ impl CheckpointSource for SimPeer {
             let ProversInner { world, network, machines, .. } = &*self.provers.0;
             let host = &machines[self.index];
             let is_reached = network.transmit(&self.requester, &host.address, None, &[]).await;
-            let running = lock(&host.running);
+            let running = host.running.lock();
             let serving = running.as_ref().filter(|process| is_reached && !process.group.stands_still());
             let attester = serving.and_then(|process| process.attester.as_ref()).ok_or(io::ErrorKind::TimedOut)?;
             io::copy(

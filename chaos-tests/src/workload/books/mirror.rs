@@ -9,7 +9,6 @@ use ledger::Party;
 
 use super::Session;
 use crate::check::{CheckResults, Property};
-use crate::rng::lock;
 
 #[derive(Default)]
 pub(super) struct BalanceMirror {
@@ -74,7 +73,7 @@ impl Session {
         if let Err(kind @ (ErrorKind::Pruned | ErrorKind::Restored)) = result.as_ref().map_err(Error::kind) {
             // The error proves that the stored cursor was refused only if the connection still works.
             self.ledger.cursor().await?;
-            let mut mirror = lock(&self.firm.mirror);
+            let mut mirror = self.firm.mirror.lock();
             (mirror.cursor, mirror.settled_references, mirror.acknowledged_writes) = Default::default();
             mirror.reset_causes.push(kind);
         }
@@ -83,7 +82,7 @@ impl Session {
 
     async fn catch_up(&self) -> Result<(), Error> {
         let (mirror, rng) = (&self.firm.mirror, &self.firm.rng);
-        let (mut after, acknowledged) = (self.stored_cursor().await?, lock(mirror).acknowledged_writes.len());
+        let (mut after, acknowledged) = (self.stored_cursor().await?, mirror.lock().acknowledged_writes.len());
         let account = rng.pick(&self.accounts).expect("there are accounts");
         let (total, end, source) = if rng.chance(500) {
             let balance = account.balance(&self.asset).await?;
@@ -102,17 +101,17 @@ impl Session {
         'resume: loop {
             let mut events = self.ledger.events(&self.accounts, Some(after))?.until(end.clone());
             while let Some(event) = events.next().await? {
-                lock(mirror).apply(&event);
+                mirror.lock().apply(&event);
                 if rng.chance(100) && interruptions.next().is_some() {
                     after = self.stored_cursor().await?;
                     let (party, total) = total_at(account, &after).await?;
-                    lock(mirror).compare(party, total, "its past balance");
+                    mirror.lock().compare(party, total, "its past balance");
                     continue 'resume;
                 }
             }
             break;
         }
-        let mut mirror = lock(mirror);
+        let mut mirror = mirror.lock();
         mirror.cursor = Some(end.to_string());
         mirror.compare(account.party(), total, source);
         for write in mirror.acknowledged_writes.drain(..acknowledged).collect::<Vec<_>>() {
@@ -125,7 +124,7 @@ impl Session {
     /// Returns the stored cursor. If there is none, first reads the opening balances at the oldest, a recent or the
     /// newest position.
     async fn stored_cursor(&self) -> Result<Cursor, Error> {
-        if let Some(text) = &lock(&self.firm.mirror).cursor {
+        if let Some(text) = &self.firm.mirror.lock().cursor {
             return text.parse();
         }
         let cursor = match self.firm.rng.between(0..=2) {
@@ -134,7 +133,7 @@ impl Session {
             _ => self.ledger.cursor().await?,
         };
         let totals = try_join_all(self.accounts.iter().map(|account| total_at(account, &cursor))).await?;
-        let mut mirror = lock(&self.firm.mirror);
+        let mut mirror = self.firm.mirror.lock();
         (mirror.cursor, mirror.totals) = (Some(cursor.to_string()), BTreeMap::from_iter(totals));
         Ok(cursor)
     }

@@ -15,7 +15,6 @@ use tokio::time::timeout;
 
 use super::{CALL_TIMEOUT, Session};
 use crate::check::Property;
-use crate::rng::lock;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum WriteKind {
@@ -104,7 +103,7 @@ impl<'a> Writers<'a> {
         let (amount, quantity, wallet, to) =
             (asset.minor_units(units)?, Quantity::new(units), &self.wallets[first], receiver.party());
         let start_generation = {
-            let mut mirror = lock(&firm.mirror);
+            let mut mirror = firm.mirror.lock();
             let paid = if matches!(kind, WriteKind::PayMany) { 2 * units } else { units };
             let changes = [(payer, -paid), (receiver, units), (third, units)];
             mirror
@@ -140,13 +139,13 @@ impl<'a> Writers<'a> {
                 let (withdrawn, captured) =
                     join(payer.withdraw(reference), receiver.capture(reference, payer.party(), None)).await;
                 let has_single_outcome = withdrawn.is_err() || captured.is_err();
-                lock(&firm.mirror).check(Property::AtMostOnce, has_single_outcome, || {
+                firm.mirror.lock().check(Property::AtMostOnce, has_single_outcome, || {
                     format!("the hold {reference} was both released and captured")
                 });
                 return Ok(withdrawn.or(captured).map(drop)?);
             }
         }
-        lock(&firm.mirror).acknowledge(start_generation, payer.party(), reference.clone());
+        firm.mirror.lock().acknowledge(start_generation, payer.party(), reference.clone());
         Ok(())
     }
 
@@ -158,7 +157,7 @@ impl<'a> Writers<'a> {
             Err(ErrorKind::Rejected) => first.is_err(),
             Err(kind) => !matches!(kind, ErrorKind::ReferenceConflict | ErrorKind::Invalid),
         };
-        lock(&self.session.firm.mirror).check(Property::CorrectResponses, is_consistent, || {
+        self.session.firm.mirror.lock().check(Property::CorrectResponses, is_consistent, || {
             format!("a write returned {first:?}, and its repeat {second:?}")
         });
         Ok(first.or(second).map(drop)?)

@@ -11,7 +11,6 @@ use super::THINK_TIME;
 use super::connection::{PolicyConnection, asset};
 use super::keys::PartyKeys;
 use super::owner::Owner;
-use crate::rng::lock;
 
 const INITIAL_FUNDS: Quantity = Quantity::new(1_000_000_000);
 /// The validity period of an offer. It is short, so that an offer that a rotation has invalidated expires within a run.
@@ -59,7 +58,7 @@ impl Trader {
                         Err(error) => error,
                     };
                 if !matches!(error.kind(), ErrorKind::OutcomeUnknown | ErrorKind::Unavailable) {
-                    return lock(&self.connection.journal.history).failed_payments.push(format!("{error:?}"));
+                    return self.connection.journal.history.lock().failed_payments.push(format!("{error:?}"));
                 }
                 self.connection.back_off(&error.to_string()).await;
             };
@@ -102,12 +101,12 @@ impl Trader {
         sleep(self.connection.rng.duration_between(&THINK_TIME)).await;
         *count += 1;
         let reference = format!("{prefix}-{count}");
-        lock(&self.connection.journal.history).settlements.insert(reference.clone(), None);
+        self.connection.journal.history.lock().settlements.insert(reference.clone(), None);
         Some(reference)
     }
 
     fn record(&self, reference: String, settlement: &Settlement, tally: &'static str) {
-        lock(&self.connection.journal.history).settlements.insert(reference, Some(settlement.transaction()));
+        self.connection.journal.history.lock().settlements.insert(reference, Some(settlement.transaction()));
         self.connection.tally(tally);
     }
 }

@@ -2,8 +2,8 @@
 //! invalid requests.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use borsh::from_slice;
@@ -18,12 +18,13 @@ use ledger::transaction::ReceivedTransaction;
 use ledger::{AssetType, Body, Head, LogTime, Party, Quantity, Sequence, UnsignedPass};
 use proto::convert::{Answer, Decision, SubmissionResult};
 use proto::wire;
+use seams::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::keys::{KeyRing, PartyKeys};
 use crate::history::policies::{PolicyHistory, PolicyRead, SentTransaction, SubmissionAttempt};
 use crate::recording::{RecordingNode, SubmissionJournal};
-use crate::rng::{SeededRng, lock};
+use crate::rng::SeededRng;
 use crate::workload::decode_transactions;
 
 /// How long the client waits for a response. `NODE_TIMEOUT_MS` is the slightly shorter timeout that it sends to the
@@ -85,7 +86,8 @@ impl SubmissionJournal for PolicyJournal {
     fn record_sent(&self, members: &[Bytes]) {
         for member in decode_transactions(members) {
             let first = || SentTransaction { first_sent: self.started_at.elapsed(), ..SentTransaction::default() };
-            lock(&self.history)
+            self.history
+                .lock()
                 .transactions
                 .entry(member.id())
                 .or_insert_with(first)
@@ -100,7 +102,7 @@ impl SubmissionJournal for PolicyJournal {
         }
         for response in responses {
             if let Decision::Sequenced { record, .. } = &response.decision
-                && let Some(sent) = lock(&self.history).transactions.get_mut(&response.transaction)
+                && let Some(sent) = self.history.lock().transactions.get_mut(&response.transaction)
                 && sent.outcomes.iter().all(|(_, known)| known != record)
             {
                 sent.outcomes.push((self.started_at.elapsed(), record.clone()));
@@ -117,7 +119,7 @@ impl PolicyJournal {
     }
 
     fn record_read(&self, read: PolicyRead) {
-        lock(&self.history).reads.push(read);
+        self.history.lock().reads.push(read);
     }
 }
 
@@ -157,12 +159,12 @@ impl PolicyConnection {
     }
 
     pub(crate) fn take_history(&self) -> PolicyHistory {
-        std::mem::take(&mut lock(&self.journal.history))
+        std::mem::take(&mut self.journal.history.lock())
     }
 
     /// The requests that have been repeated recently.
     pub(crate) fn describe_retries(&self) -> String {
-        let retries = lock(&self.retries);
+        let retries = self.retries.lock();
         let recent = retries.iter().filter(|(_, at)| at.elapsed() < SDK_TIMEOUT * 3);
         recent.map(|(request, _)| request.as_str()).take(5).collect::<Vec<_>>().join("; ")
     }
@@ -172,12 +174,12 @@ impl PolicyConnection {
     }
 
     pub(super) fn tally(&self, label: &'static str) {
-        *lock(&self.tallies).entry(label).or_default() += 1;
+        *self.tallies.lock().entry(label).or_default() += 1;
     }
 
     /// Waits before a request is repeated.
     pub(super) async fn back_off(&self, request: &str) {
-        lock(&self.retries).insert(request.to_owned(), Instant::now());
+        self.retries.lock().insert(request.to_owned(), Instant::now());
         sleep(RETRY_PAUSE).await;
     }
 
@@ -238,7 +240,7 @@ impl PolicyConnection {
             .zip(&units)
             .map(|(tag, unit)| wire::Submission { tag, transactions: unit.iter().map(encode).collect() });
         let request = wire::SubmitRequest { submissions: submissions.collect(), timeout_ms: NODE_TIMEOUT_MS };
-        let known_size = lock(&self.newest_position).1;
+        let known_size = self.newest_position.lock().1;
         let response = self.call(|node| node.submit(request.clone())).await.unwrap_or_default();
         let mut batches = Vec::new();
         for (index, unit) in units.into_iter().enumerate() {
@@ -259,7 +261,7 @@ impl PolicyConnection {
                 .zip(responses.into_iter().map(|member_response| member_response.decision))
                 .collect();
             let attempt = SubmissionAttempt { members, known_size, responded_at: self.journal.started_at.elapsed() };
-            lock(&self.journal.history).attempts.push(attempt);
+            self.journal.history.lock().attempts.push(attempt);
         }
         batches
     }
@@ -267,7 +269,7 @@ impl PolicyConnection {
     /// The party's state and the recovery clock, if the read succeeds and the party has a policy.
     pub(super) async fn read_policy(&self, party: Party, consistency: Consistency) -> Option<(PolicyState, u64)> {
         let size_min =
-            if consistency == Consistency::Local { Sequence::default() } else { lock(&self.newest_position).1 };
+            if consistency == Consistency::Local { Sequence::default() } else { self.newest_position.lock().1 };
         let request = wire::GetPoliciesRequest { parties: vec![encode(&party)], consistency: Some(consistency.into()) };
         let response = self.call(|node| node.get_policies(request.clone())).await?;
         let head: Box<Head> = from_slice(&response.head).ok()?;
@@ -311,7 +313,7 @@ impl PolicyConnection {
 
     /// Opens a party's streams on a private ledger, and records their messages in the background.
     pub(super) async fn watch(&self, signer: &PartyKeys) -> Option<()> {
-        let (credential, from_batch) = (self.credential(signer)?, lock(&self.newest_position).0);
+        let (credential, from_batch) = (self.credential(signer)?, self.newest_position.lock().0);
         let (parties, credentials) = (vec![encode(&signer.party)], vec![Bytes::from(credential.encode())]);
         let events = wire::WatchEventsRequest {
             from_batch,
@@ -352,11 +354,11 @@ impl PolicyConnection {
     }
 
     fn valid_until(&self) -> LogTime {
-        lock(&self.newest_position).2.plus_millis(VALIDITY_MS)
+        self.newest_position.lock().2.plus_millis(VALIDITY_MS)
     }
 
     fn observe(&self, position: (u64, Sequence, LogTime)) {
-        let mut newest_position = lock(&self.newest_position);
+        let mut newest_position = self.newest_position.lock();
         *newest_position = position.max(*newest_position);
     }
 

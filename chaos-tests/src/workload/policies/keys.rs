@@ -1,7 +1,7 @@
 //! The workload's private keys, which sign anything, valid or not.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use client::{Key, KeySigner};
 use ledger::policy::{
@@ -9,8 +9,9 @@ use ledger::policy::{
 };
 use ledger::transaction::ReceivedTransaction;
 use ledger::{Body, Party, Signature, UnsignedPass};
+use seams::sync::Mutex;
 
-use crate::rng::{SeededRng, lock};
+use crate::rng::SeededRng;
 
 /// The keys with which a client signs for a party, and the policy that it names.
 #[derive(Debug, Clone)]
@@ -46,7 +47,7 @@ impl KeyRing {
     pub(super) fn new_party(&self) -> Party {
         let key = Key::from_seed(self.rng.key_seed());
         let party = key.party();
-        lock(&self.keys).insert(party.into(), PrivateKey::Ed25519(Arc::new(key)));
+        self.keys.lock().insert(party.into(), PrivateKey::Ed25519(Arc::new(key)));
         party
     }
 
@@ -56,7 +57,7 @@ impl KeyRing {
         }
         let key = P256Key::from_seed(self.rng.key_seed());
         let public = key.public_key();
-        lock(&self.keys).insert(public, PrivateKey::P256(Arc::new(key)));
+        self.keys.lock().insert(public, PrivateKey::P256(Arc::new(key)));
         public
     }
 
@@ -69,7 +70,7 @@ impl KeyRing {
     }
 
     pub(super) fn sdk_signer(&self, key: &PublicKey) -> Arc<dyn KeySigner> {
-        match &lock(&self.keys)[key] {
+        match &self.keys.lock()[key] {
             PrivateKey::Ed25519(key) => key.clone(),
             PrivateKey::P256(key) => key.clone(),
         }
@@ -102,7 +103,7 @@ impl KeyRing {
     }
 
     fn sign(&self, key: &PublicKey, message: &[u8; 48]) -> Signature {
-        match &lock(&self.keys)[key] {
+        match &self.keys.lock()[key] {
             PrivateKey::Ed25519(key) => key.signing_key().sign(message),
             PrivateKey::P256(key) => key.sign(message),
         }

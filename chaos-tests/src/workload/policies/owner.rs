@@ -14,7 +14,6 @@ use ledger::{AtomicGroupId, Body, Party};
 
 use super::connection::PolicyConnection;
 use super::keys::PartyKeys;
-use crate::rng::lock;
 
 /// A sequence of requests that leaves no recovery pending.
 #[derive(Debug, Clone, Copy)]
@@ -61,7 +60,7 @@ impl Owner {
         while party < connection.counterparty.party {
             party = ring.new_party();
         }
-        lock(&connection.used_keys).push(PartyKeys::founding(party));
+        connection.used_keys.lock().push(PartyKeys::founding(party));
         Self {
             recovery_delay: Duration::from_secs(1),
             party,
@@ -271,7 +270,7 @@ impl Owner {
             connection.back_off("a policy change").await;
             connection.advance_log_time().await;
         };
-        lock(&connection.used_keys).push(self.spend_signers());
+        connection.used_keys.lock().push(self.spend_signers());
         self.committed_changes.push(change);
     }
 

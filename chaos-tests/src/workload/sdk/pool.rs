@@ -3,20 +3,21 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use conformance::{NoResponse, Response, Signal};
 use futures::future::BoxFuture;
 use seams::TaskGroup;
+use seams::sync::Mutex;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::faults::ClientFault;
 use crate::history::sdk::{SdkCall, SdkRequest, SdkResult};
-use crate::rng::{SeededRng, lock};
+use crate::rng::SeededRng;
 
 /// The timeout of the SDK's calls. Many faults last longer, so that outcomes are often unknown.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -120,16 +121,16 @@ impl ClientPool {
             let external = self.rng.chance(250);
             process.set_up(json!({ "op": "account", "account": party, "seed": seed, "external": external })).await?;
         }
-        lock(&self.processes).insert(host, Arc::clone(&process));
+        self.processes.lock().insert(host, Arc::clone(&process));
         Ok(process)
     }
 
     pub(super) fn process(&self, host: usize) -> anyhow::Result<Arc<ClientProcess>> {
-        lock(&self.processes).get(&host).cloned().context("the host has no process")
+        self.processes.lock().get(&host).cloned().context("the host has no process")
     }
 
     pub(super) fn kill(&self, host: usize) {
-        if let Some(process) = lock(&self.processes).remove(&host) {
+        if let Some(process) = self.processes.lock().remove(&host) {
             process.is_killed.store(true, Ordering::SeqCst);
             process.driver.signal(Signal::KILL);
         }
@@ -143,7 +144,7 @@ impl ClientPool {
 
     /// The writes that a process is executing.
     pub(super) fn in_flight_writes(&self, process: &ClientProcess) -> Vec<SdkRequest> {
-        let (open, calls) = (lock(&process.in_flight_calls).clone(), lock(&self.calls));
+        let (open, calls) = (process.in_flight_calls.lock().clone(), self.calls.lock());
         open.iter().map(|index| &calls[*index].request).filter(|request| request.method.is_write()).cloned().collect()
     }
 
@@ -167,7 +168,7 @@ impl ClientPool {
     /// Chooses the process for a call. For half of the calls the reference determines the process, so that the steps of
     /// a swap often share a process.
     fn choose_process(&self, request: &SdkRequest) -> Option<Arc<ClientProcess>> {
-        let processes: Vec<_> = lock(&self.processes).values().cloned().collect();
+        let processes: Vec<_> = self.processes.lock().values().cloned().collect();
         let sticky = SeededRng::new(crc32fast::hash(request.reference.as_bytes()).into());
         (if self.rng.chance(500) { &sticky } else { &self.rng }).pick(&processes).cloned()
     }
@@ -182,9 +183,9 @@ impl ClientPool {
         self.tasks.spawn(async move {
             let (method, message) = (request.method, request.to_json());
             let index = pool.record_request(process.number, request);
-            lock(&process.in_flight_calls).push(index);
+            process.in_flight_calls.lock().push(index);
             let response = process.driver.call(message).await;
-            lock(&process.in_flight_calls).retain(|open| *open != index);
+            process.in_flight_calls.lock().retain(|open| *open != index);
             if let Err(reason) = &response
                 && !process.is_killed.load(Ordering::SeqCst)
             {
@@ -197,7 +198,7 @@ impl ClientPool {
     }
 
     fn record_request(&self, process: u64, request: SdkRequest) -> usize {
-        let mut calls = lock(&self.calls);
+        let mut calls = self.calls.lock();
         let invoked = self.logical_clock.fetch_add(1, Ordering::SeqCst);
         let call = SdkCall { process, invoked, answered: None, request, result: None };
         self.environment.trace(&call);
@@ -206,7 +207,7 @@ impl ClientPool {
     }
 
     fn record_result(&self, index: usize, result: SdkResult) {
-        let call = &mut lock(&self.calls)[index];
+        let call = &mut self.calls.lock()[index];
         (call.answered, call.result) = (Some(self.logical_clock.fetch_add(1, Ordering::SeqCst)), Some(result));
         self.environment.trace(call);
     }
@@ -215,8 +216,8 @@ impl ClientPool {
     pub(super) fn describe_activity(&self) -> String {
         const LISTED_MAX: usize = 4;
         let open: Vec<usize> =
-            lock(&self.processes).values().flat_map(|it| lock(&it.in_flight_calls).clone()).collect();
-        let calls = lock(&self.calls);
+            self.processes.lock().values().flat_map(|it| it.in_flight_calls.lock().clone()).collect();
+        let calls = self.calls.lock();
         let last = calls.iter().rev().filter(|call| call.result.is_some() && call.request.method.is_write());
         let listed = open.iter().take(LISTED_MAX).map(|index| &calls[*index]).chain(last.take(LISTED_MAX));
         listed.map(ToString::to_string).collect::<Vec<_>>().join("; ")

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use chaos_tests::sim::access::SimNodeApi;
@@ -14,6 +14,7 @@ use ledger::entry::{ConfigurationChange, KEEP_HISTORY_MS_MIN};
 use ledger::signature::SigningKey;
 use proto::wire;
 use prover::attester::{Attester, AttesterDependencies, AttesterOptions};
+use seams::sync::Mutex;
 use seams::{Address, TaskGroup};
 use tempfile::TempDir;
 use tokio::sync::watch;
@@ -91,7 +92,7 @@ impl LedgerApi for DelayedNode {
         &self,
         request: wire::SubmitAttestationRequest,
     ) -> BoxFuture<'static, Result<wire::SubmitAttestationResponse, Problem>> {
-        match &mut *self.delays.attestations.lock().unwrap() {
+        match &mut *self.delays.attestations.lock() {
             Some(delayed) => delayed.push(request.attestation),
             None => return self.node.submit_attestation(request),
         }
@@ -180,11 +181,11 @@ impl ProvedLedger {
     }
 
     fn delay_attestations(&self, is_delayed: bool) {
-        *self.delays.attestations.lock().unwrap() = is_delayed.then(Vec::new);
+        *self.delays.attestations.lock() = is_delayed.then(Vec::new);
     }
 
     fn last_delayed_attestation(&self) -> Vec<u8> {
-        self.delays.attestations.lock().unwrap().as_ref().unwrap().last().unwrap().to_vec()
+        self.delays.attestations.lock().as_ref().unwrap().last().unwrap().to_vec()
     }
 
     /// Crashes the prover while an attestation of more than one retention period is in flight, after it has checked

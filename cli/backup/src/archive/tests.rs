@@ -2,7 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use client::Key;
@@ -20,6 +20,7 @@ use ledger::{
 };
 use object_store::memory::InMemory;
 use object_store::{ObjectMeta, ObjectStore};
+use seams::sync::Mutex;
 
 use crate::log::{LogObject, batches_of, log_object_path};
 use crate::protection::ObjectProtection;
@@ -34,7 +35,7 @@ struct RecordingStore(Arc<dyn ObjectStore>, Mutex<Vec<String>>);
 
 impl ObjectStorage for RecordingStore {
     fn fetch<'a>(&'a self, name: &'a str) -> StorageFuture<'a, Option<Vec<u8>>> {
-        self.1.lock().unwrap().push(name.to_owned());
+        self.1.lock().push(name.to_owned());
         self.0.fetch(name)
     }
 
@@ -163,9 +164,9 @@ async fn a_growing_log_is_readable_before_and_after_each_merge_and_a_search_read
     }
     fixture.assert_readable(&fixture.reader(), 1..=BATCHES).await;
     for (sequence, expected) in [(7, 1), (1_000, 0)] {
-        fixture.store.1.lock().unwrap().clear();
+        fixture.store.1.lock().clear();
         let found = fixture.reader().find(&SearchKey::Reference(reference(Sequence::new(sequence)))).await.unwrap();
-        let read = fixture.store.1.lock().unwrap().clone();
+        let read = fixture.store.1.lock().clone();
         assert!(found.len() == expected && read.len() <= 8, "{read:?}");
     }
 }

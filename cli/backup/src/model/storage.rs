@@ -172,9 +172,7 @@ impl ModelProcess {
 
 impl Drop for ModelProcess {
     fn drop(&mut self) {
-        if let Ok(mut simulation) = self.0.shared.0.lock() {
-            simulation.storage.processes[self.0.process].has_exited = true;
-        }
+        self.0.shared.0.lock().storage.processes[self.0.process].has_exited = true;
     }
 }
 

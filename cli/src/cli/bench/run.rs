@@ -1,6 +1,6 @@
 //! One run of a load against a temporary or a running cluster, with an audit of the end state.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ::bench::audit::{ExpectedState, audit};
@@ -11,6 +11,7 @@ use ::bench::proofs::{AttestationTimes, audit_proofs};
 use ::bench::report::Report;
 use client::Access;
 use launcher::{LocalCluster, LocalOptions, Topology, healthy_validators};
+use seams::sync::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -179,14 +180,14 @@ impl RunDisplay {
     }
 
     fn close(self) {
-        let progress_display = self.progress_display.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let progress_display = self.progress_display.into_inner();
         progress_display.view.iter().for_each(JoinHandle::abort);
     }
 }
 
 impl LoadObserver for RunDisplay {
     fn on_preload_progress(&self, item_kind: &'static str, created: u64, total: u64) {
-        let mut progress_display = self.progress_display.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut progress_display = self.progress_display.lock();
         let bar = progress_display.preload.get_or_insert_with(|| progress::bar("Preloading", item_kind));
         bar.set_length(total);
         bar.set_position(created);
@@ -203,7 +204,7 @@ impl LoadObserver for RunDisplay {
 
     fn on_load_started(&self) {
         self.load_started.notify_one();
-        let mut progress_display = self.progress_display.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut progress_display = self.progress_display.lock();
         if self.run_options.shows_progress {
             eprintln!("Settling for {} s", self.duration.as_secs());
             let view = view::draw(self.nodes.clone(), Arc::clone(&self.meter), Some(self.duration));

@@ -1,11 +1,12 @@
 //! Reports the state of a write when SIGINT or SIGTERM interrupts it.
 
 use std::io::{self, Write};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use client::Unresolved;
 use proto::{Problem, ProblemKind};
+use seams::sync::Mutex;
 use serde_json::{Value, json};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use tokio::signal::unix::{SignalKind, signal};
@@ -66,7 +67,7 @@ impl WriteProgress {
         let progress = self.clone();
         drop(tokio::spawn(async move {
             tokio::time::sleep(WAITING_NOTICE_DELAY).await;
-            if progress.0.try_lock().is_ok_and(|stage| !matches!(*stage, WriteStage::Finished)) {
+            if progress.0.try_lock().is_some_and(|stage| !matches!(*stage, WriteStage::Finished)) {
                 eprintln!("waiting: the cluster may lack a leader, or be held after a restore (see `seriatim status`)");
             }
         }));
@@ -78,7 +79,7 @@ impl WriteProgress {
     }
 
     fn stage(&self) -> MutexGuard<'_, WriteStage> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn interrupt(&self, signal: i32, as_json: bool) {

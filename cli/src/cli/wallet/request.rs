@@ -10,7 +10,7 @@ mod description;
 use std::io::{IsTerminal, stderr, stdin};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
 use clap::Subcommand;
@@ -21,6 +21,7 @@ use ledger::policy::{ReadCredential, SignedPolicyChange};
 use ledger::{Body, Contract, Intent, Party, Rejection, UnsignedPass};
 use proto::Problem;
 use seams::shell;
+use seams::sync::Mutex;
 use tokio::task::spawn_blocking;
 
 use super::keyring::KeyFiles;
@@ -226,7 +227,7 @@ impl RecordingSigner {
     }
 
     pub(super) fn recorded_bodies(&self) -> Vec<Body> {
-        self.bodies.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.bodies.lock().clone()
     }
 }
 
@@ -236,7 +237,7 @@ impl Signer for RecordingSigner {
     }
 
     fn add_signature(&self, prepared: Prepared) -> BoxFuture<'_, Result<Prepared, Problem>> {
-        self.bodies.lock().unwrap_or_else(PoisonError::into_inner).push(prepared.body().clone());
+        self.bodies.lock().push(prepared.body().clone());
         Box::pin(ready(Ok(prepared)))
     }
 

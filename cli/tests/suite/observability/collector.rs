@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{TraceService, TraceServiceServer};
 use opentelemetry_proto::tonic::collector::trace::v1::{ExportTraceServiceRequest, ExportTraceServiceResponse};
@@ -11,6 +11,7 @@ use opentelemetry_proto::tonic::common::v1::KeyValue;
 use opentelemetry_proto::tonic::common::v1::any_value::Value;
 use opentelemetry_proto::tonic::trace::v1::Span;
 use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
+use seams::sync::Mutex;
 use tls::{AcceptedStream, ApplicationProtocol, Identity};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
@@ -62,7 +63,7 @@ impl TraceService for SpanCollector {
             let service = attribute(&attributes, "service.name").unwrap_or_default();
             let spans = resource.scope_spans.into_iter().flat_map(|scope| scope.spans);
             let received = spans.map(|span| ReceivedSpan { service: service.clone(), span });
-            self.received.lock().unwrap().extend(received);
+            self.received.lock().extend(received);
         }
         Ok(Response::new(ExportTraceServiceResponse::default()))
     }
@@ -98,12 +99,12 @@ impl SpanCollector {
 
     /// Whether any span was received.
     pub(crate) fn has_spans(&self) -> bool {
-        !self.received.lock().unwrap().is_empty()
+        !self.received.lock().is_empty()
     }
 
     /// The spans of a trace that were received so far, by start time.
     pub(crate) fn trace(&self, trace: &[u8]) -> Trace {
-        let received = self.received.lock().unwrap();
+        let received = self.received.lock();
         let mut spans: Vec<ReceivedSpan> = received.iter().filter(|it| it.span.trace_id == trace).cloned().collect();
         spans.sort_by_key(|received| received.span.start_time_unix_nano);
         Trace { spans }

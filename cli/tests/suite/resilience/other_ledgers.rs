@@ -115,14 +115,14 @@ async fn a_client_a_desk_and_a_prover_stop_when_their_ledger_has_a_new_incarnati
     let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
     command.args(["desk", "--attached", "--ready-json", "--http-listen", ANY_LOCAL_PORT, "--endpoints", &address]);
     command.arg("--data-dir").arg(path("desk")).stderr(fs::File::create(path("desk.log")).unwrap());
-    let desk = std::sync::Mutex::new(ChildProcess::announced(&mut command).unwrap().0);
+    let desk = seams::sync::Mutex::new(ChildProcess::announced(&mut command).unwrap().0);
 
     node.stop();
     let _second = start_ledger(&path("second"), "test", &address).await;
     let problem = client.head(Consistency::Local).await.unwrap_err();
     assert_eq!(LedgerMismatch::of(&problem), Some(LedgerMismatch::OtherIncarnation), "{problem}");
     assert!(eventually(|| async { prover.metrics().stuck_reason }).await.contains("restored from a backup"));
-    assert!(!eventually(|| async { desk.lock().unwrap().exit_status() }).await.success());
+    assert!(!eventually(|| async { desk.lock().exit_status() }).await.success());
     let log = fs::read_to_string(path("desk.log")).unwrap();
     assert!(log.contains("restored from a backup") && log.contains("--new-journal"), "{log}");
 }

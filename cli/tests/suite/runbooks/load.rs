@@ -1,9 +1,10 @@
 //! Submits transactions during an operator's work, and checks afterwards that their outcomes still hold.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use client::{Client, Consistency, Outcome, SignedTransaction};
 use ledger::{AssetType, Contract, Party};
+use seams::sync::Mutex;
 use tokio::task::JoinHandle;
 
 use super::clients::{eventually, issue, key, with_timeout};
@@ -48,7 +49,7 @@ impl BackgroundLoad {
                         break outcome;
                     }
                 };
-                shared.lock().unwrap().push((transaction, outcome));
+                shared.lock().push((transaction, outcome));
             }
         });
         Self { outcomes, throttle, task }
@@ -56,7 +57,7 @@ impl BackgroundLoad {
 
     /// Waits until more transactions are committed.
     pub(crate) async fn wait_for_progress(&self) {
-        let count = || self.outcomes.lock().unwrap().len();
+        let count = || self.outcomes.lock().len();
         self.throttle.wait_for_progress(5, count).await;
     }
 
@@ -64,7 +65,7 @@ impl BackgroundLoad {
     pub(crate) async fn stop(self) -> AcknowledgedOutcomes {
         self.task.abort();
         drop(self.task.await);
-        self.outcomes.lock().unwrap().drain(..).collect()
+        self.outcomes.lock().drain(..).collect()
     }
 }
 

@@ -1,7 +1,7 @@
 //! Tests the object storage runbook against a mock S3 server, which has a private CA and either requires or refuses checksums.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -10,6 +10,7 @@ use axum::http::request::Parts;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use seams::sync::Mutex;
 use service::http::HttpServer;
 use tls::{Authority, Identity, Role};
 
@@ -27,7 +28,7 @@ async fn respond(
     request: Parts,
     body: Bytes,
 ) -> Response {
-    let (mut objects, path) = (objects.lock().unwrap(), request.uri.path());
+    let (mut objects, path) = (objects.lock(), request.uri.path());
     let headers = [("etag", "\"0\""), ("last-modified", "Thu, 24 Dec 2026 17:30:00 GMT")];
     if let Some(prefix) = query.get("prefix") {
         let entry = |(name, content): (&String, &Bytes)| {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Client, Consistency, ProblemKind, SignedTransaction};
@@ -10,6 +10,7 @@ use futures::StreamExt;
 use proto::convert::{Decision, SubmissionResult};
 use proto::wire;
 use proto::wire::ledger_client::LedgerClient;
+use seams::sync::Mutex;
 use tokio::task::JoinHandle;
 
 use super::clients::{asset, eventually, issue, key, with_timeout};
@@ -53,7 +54,7 @@ impl IssueLoad {
                 task_throttle.tick().await;
                 let transaction = issue(&client, &key(1), key(2).party(), 1).await;
                 let outcome = client.submit(&transaction).await;
-                let mut results = shared_results.lock().unwrap();
+                let mut results = shared_results.lock();
                 if outcome.is_committed() {
                     results.committed.push((transaction, outcome));
                 } else if matches!(outcome, client::Outcome::Unknown { .. }) {
@@ -65,7 +66,7 @@ impl IssueLoad {
     }
 
     async fn wait_for_progress(&self) {
-        let count = || self.results.lock().unwrap().committed.len();
+        let count = || self.results.lock().committed.len();
         self.throttle.wait_for_progress(5, count).await;
     }
 
@@ -73,7 +74,7 @@ impl IssueLoad {
     async fn stop(self) -> IssueResults {
         self.task.abort();
         drop(self.task.await);
-        let mut results = std::mem::take(&mut *self.results.lock().unwrap());
+        let mut results = std::mem::take(&mut *self.results.lock());
         results.unknown += 1;
         results
     }

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
 use checker::Attestation;
 use checker::attestation::Findings;
 use client::{Client, Consistency, Key, Outcome, ProblemKind, SignedTransaction};
 use ledger::Party;
+use seams::sync::Mutex;
 use serde_json::Value;
 use tokio::task::JoinHandle;
 
@@ -46,7 +47,7 @@ impl SubmissionLoad {
                     throttle.tick().await;
                     let transaction = issue(&client, &key(1), key(2).party(), 1).await;
                     let outcome = client.submit(&transaction).await;
-                    outcomes.lock().unwrap().push((transaction, outcome));
+                    outcomes.lock().push((transaction, outcome));
                 }
             }
         };
@@ -56,7 +57,7 @@ impl SubmissionLoad {
 
     /// Waits until more transactions are committed.
     async fn wait_for_progress(&self) {
-        let count = || self.outcomes.lock().unwrap().iter().filter(|(_, outcome)| outcome.is_committed()).count();
+        let count = || self.outcomes.lock().iter().filter(|(_, outcome)| outcome.is_committed()).count();
         self.throttle.wait_for_progress(10, count).await;
     }
 
@@ -67,7 +68,7 @@ impl SubmissionLoad {
         for client in self.tasks {
             with_timeout(client).await.unwrap();
         }
-        let outcomes = std::mem::take(&mut *self.outcomes.lock().unwrap());
+        let outcomes = std::mem::take(&mut *self.outcomes.lock());
         let (committed, failed): (AcknowledgedOutcomes, AcknowledgedOutcomes) =
             outcomes.into_iter().partition(|(_, outcome): &(SignedTransaction, Outcome)| outcome.is_committed());
         (committed, failed.into_iter().map(|(_, outcome)| outcome).collect())

@@ -1,12 +1,13 @@
 //! Clients that settle while a test changes the cluster.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use client::{Account, Client, Outcome};
 use futures::future::join_all;
 use ledger::{AssetType, Leg, Quantity, Terms};
+use seams::sync::Mutex;
 
 use super::clients::{eventually, key, with_timeout};
 use super::load::total_held;
@@ -90,7 +91,7 @@ impl SettlementLoad {
                     let started_at = Instant::now();
                     match pair.settle(&client).await {
                         Ok(()) => settled.push(TimedSettlement { started_at, finished_at: Instant::now() }),
-                        Err(reason) => failures.lock().unwrap().push(reason),
+                        Err(reason) => failures.lock().push(reason),
                     }
                     count.fetch_add(1, Ordering::Relaxed);
                 }
@@ -122,7 +123,7 @@ impl SettlementLoad {
     pub(crate) async fn stop(self) -> (Vec<Vec<TimedSettlement>>, Vec<String>) {
         self.stop.store(true, Ordering::Relaxed);
         let results = with_timeout(join_all(self.pairs)).await;
-        let failures = self.failures.lock().unwrap().clone();
+        let failures = self.failures.lock().clone();
         (results.into_iter().map(Result::unwrap).collect(), failures)
     }
 }

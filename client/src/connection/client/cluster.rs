@@ -2,7 +2,7 @@
 //! time.
 
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -10,6 +10,7 @@ use ledger::Head;
 use proto::convert::Cluster;
 use proto::{Problem, wire};
 use seams::compiled_once;
+use seams::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
 use super::{Client, invalid_response};
@@ -43,7 +44,7 @@ struct CacheState {
 
 impl ClusterCache {
     fn lock(&self) -> MutexGuard<'_, CacheState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Invalidates the cache if the head has a new epoch, which means that the configuration has changed.

@@ -3,8 +3,8 @@
 //! Every write passes through the leader, so no endpoint is faster than the leader. A follower in the client's own region is about as
 //! fast, and also serves local reads quickly. Only a follower in another region costs an extra round trip.
 
+use std::sync::MutexGuard;
 use std::sync::atomic::Ordering;
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -113,6 +113,6 @@ impl Client {
     }
 
     fn background_search(&self) -> MutexGuard<'_, BackgroundSearch> {
-        self.shared.endpoint_search.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.endpoint_search.lock()
     }
 }

@@ -12,7 +12,7 @@ mod check;
 
 use std::collections::VecDeque;
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use borsh::BorshDeserialize;
@@ -24,6 +24,7 @@ use ledger::{ClusterId, Head, Limits, LogTime, Sequence};
 use proto::convert::Consistency;
 use proto::{Problem, ProblemKind};
 use seams::compiled_once;
+use seams::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
 use super::Client;
@@ -73,7 +74,7 @@ struct HeadState {
 
 impl ObservedHeads {
     fn lock(&self) -> MutexGuard<'_, HeadState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

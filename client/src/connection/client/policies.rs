@@ -1,7 +1,7 @@
 //! Reads and changes signing policies. The client pins the newest policy that it has seen of each party.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, MutexGuard, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,6 +14,7 @@ use proto::addressee::LedgerMismatch;
 use proto::convert::{self, Consistency, Proposal};
 use proto::{Problem, ProblemKind, wire};
 use seams::compiled_once;
+use seams::sync::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 
@@ -52,7 +53,7 @@ struct KnownPolicies {
 
 impl PolicyCache {
     fn lock(&self) -> MutexGuard<'_, KnownPolicies> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,6 +19,7 @@ use proto::convert::Consistency;
 use proto::privacy::CredentialRefusal;
 use proto::{Problem, ProblemKind};
 use seams::compiled_once;
+use seams::sync::Mutex;
 use tokio::time::Instant;
 
 use super::Client;
@@ -77,7 +78,7 @@ pub(super) enum Readers<'a> {
 
 impl ReadCredentials {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Party, CredentialSource>> {
-        self.parties.lock().unwrap_or_else(PoisonError::into_inner)
+        self.parties.lock()
     }
 
     pub(super) fn signer_of(&self, party: &Party) -> Option<Arc<dyn Signer>> {

@@ -78,7 +78,7 @@ impl EndpointTable {
     /// Returns when the next probe is due for a monitor that started or last probed at `since`, or `None` if a probe
     /// would change nothing.
     fn next_probe_at(&self, endpoint: usize, since: Instant, silence: Duration) -> Option<Instant> {
-        let state = self.state();
+        let state = self.state.lock();
         let endpoint_state = &state.endpoints[endpoint];
         let after = |time: Option<Instant>| time.map_or(since, |time| time.max(since));
         let silent = (self.nodes.len() > 1).then(|| after(endpoint_state.last_response_at) + silence);
@@ -97,7 +97,7 @@ impl EndpointTable {
             problem: self.no_response_error(endpoint),
             responsive_endpoint: Some(responsive_endpoint),
         };
-        let unresponsive = self.state().endpoints[endpoint].unresponsive;
+        let unresponsive = self.state.lock().endpoints[endpoint].unresponsive;
         if let Some((_, responsive_endpoint)) = unresponsive.filter(|(at, _)| at.elapsed() < UNRESPONSIVE_SKIP_DURATION)
         {
             return Err(silent(responsive_endpoint));
@@ -118,9 +118,9 @@ impl EndpointTable {
     async fn detect_silence(&self, endpoint: usize) -> usize {
         loop {
             let started = Instant::now();
-            let silence_timeout = self.silence_timeout * (1 << self.state().failovers.min(TIMEOUT_DOUBLINGS_MAX));
+            let silence_timeout = self.silence_timeout * (1 << self.state.lock().failovers.min(TIMEOUT_DOUBLINGS_MAX));
             sleep(silence_timeout).await;
-            let is_silent = || self.state().endpoints[endpoint].last_response_at.is_none_or(|at| at <= started);
+            let is_silent = || self.state.lock().endpoints[endpoint].last_response_at.is_none_or(|at| at <= started);
             if !is_silent() {
                 continue;
             }
@@ -153,7 +153,7 @@ impl EndpointTable {
     }
 
     pub(super) fn mark_unresponsive(&self, endpoint: usize, responsive_endpoint: usize) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let endpoint_state = &mut state.endpoints[endpoint];
         endpoint_state.admitted = None;
         // concurrent calls detect the same unresponsive node; count the failover only once

@@ -44,7 +44,7 @@ impl EndpointTable {
             Some(Candidate { endpoint, ledger: Addressee::served_by(info).ok()?, info })
         };
         let candidates: Vec<_> = (0..descriptions.len()).filter_map(candidate).collect();
-        if self.state().ledger.is_none()
+        if self.state.lock().ledger.is_none()
             && candidates.iter().any(|one| candidates.iter().any(|two| one.serves_different_ledger(two)))
         {
             return Err(self.several_ledgers_error(&candidates));

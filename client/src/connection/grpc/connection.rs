@@ -5,8 +5,8 @@
 //! connection only if it reaches a ready node of the same ledger while the first node still fails the check. Overload, an election
 //! or an outage of the whole cluster therefore interrupts no call. An idle connection is not checked.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, ready};
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use futures::{FutureExt, StreamExt};
 use proto::addressee::Addressee;
 use proto::wire;
 use proto::wire::ledger_client::LedgerClient;
+use seams::sync::Mutex;
 use seams::{OsEntropy, next_u64};
 use tls::Dialler;
 use tokio::sync::{Notify, watch};
@@ -91,7 +92,7 @@ impl MonitoredConnection {
     }
 
     pub(super) fn expect_ledger(&self, ledger: Addressee) {
-        *lock(&self.state.ledger) = Some(ledger);
+        *self.state.ledger.lock() = Some(ledger);
     }
 
     pub(super) fn begin_call(self: &Arc<Self>) -> OpenCall {
@@ -118,7 +119,7 @@ impl OpenCall {
     }
 
     pub(super) fn record_node(&self, node: &wire::ClusterInfo) {
-        *lock(&self.connection.node) = Some(node.clone());
+        *self.connection.node.lock() = Some(node.clone());
     }
 
     pub(super) async fn response<T>(&mut self, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
@@ -200,7 +201,7 @@ impl MonitorState {
         let trial = Connection::new(&self.route);
         let mut stub = LedgerClient::new(trial.channel.clone());
         if let Ok(Ok(node)) = timeout(CONNECT_TIMEOUT.max(limit), stub.get_cluster(wire::GetClusterRequest {})).await {
-            *lock(&trial.node) = Some(node.into_inner());
+            *trial.node.lock() = Some(node.into_inner());
         }
         if trial.node_id().is_none() || self.check(&trial, limit).await.is_err() {
             trial.dialler.demote_address();
@@ -211,7 +212,7 @@ impl MonitorState {
             // the node is fine, so the connection is congested, or it is dead and its pings will time out
             Err(NodeFault::Silent) if trial.node_id() == current.node_id() => false,
             Err(_) => {
-                *lock(&self.current) = trial;
+                *self.current.lock() = trial;
                 current.is_replaced.send_replace(true);
                 true
             }
@@ -219,7 +220,7 @@ impl MonitorState {
     }
 
     async fn check(&self, connection: &Connection, limit: Duration) -> Result<(), NodeFault> {
-        let ledger = *lock(&self.ledger);
+        let ledger = *self.ledger.lock();
         if ledger.is_some_and(|ledger| connection.serves_other_ledger(&ledger)) {
             return Err(NodeFault::OtherLedger);
         }
@@ -234,7 +235,7 @@ impl MonitorState {
     }
 
     fn current(&self) -> Arc<Connection> {
-        Arc::clone(&lock(&self.current))
+        Arc::clone(&self.current.lock())
     }
 }
 
@@ -251,15 +252,11 @@ impl Connection {
     }
 
     fn node_id(&self) -> Option<u64> {
-        lock(&self.node).as_ref().map(|node| node.node)
+        self.node.lock().as_ref().map(|node| node.node)
     }
 
     fn serves_other_ledger(&self, ledger: &Addressee) -> bool {
         let admit = |node: &wire::ClusterInfo| Addressee::served_by(node)?.admit(&node.cluster_name, ledger);
-        lock(&self.node).as_ref().is_some_and(|node| admit(node).is_err())
+        self.node.lock().as_ref().is_some_and(|node| admit(node).is_err())
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -5,7 +5,7 @@ use std::fmt;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryFutureExt};
@@ -13,6 +13,7 @@ use ledger::Signature;
 use ledger::policy::PublicKey;
 use pkcs11::{TokenKey, Uri};
 use proto::{Problem, ProblemKind};
+use seams::sync::Mutex;
 
 use super::{PartyFileFault, read_key};
 use crate::connection::policy::KeySigner;

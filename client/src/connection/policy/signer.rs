@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Debug};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::{BoxFuture, ready};
@@ -16,6 +16,7 @@ use ledger::policy::{
 use ledger::{Party, Pass, Signature, UnsignedPass};
 use proto::convert::Consistency;
 use proto::{Problem, ProblemKind};
+use seams::sync::Mutex;
 use tokio::time::timeout;
 
 use super::retired_keys_error;
@@ -140,10 +141,6 @@ impl PolicySigner {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<Arc<dyn KeySigner>>> {
-        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn knows_policy(&self) -> bool {
         self.has_read_policy.load(Ordering::Relaxed) || self.client.known_policy(&self.party).is_some()
     }
@@ -161,7 +158,7 @@ impl PolicySigner {
         has_role: fn(&PolicyState, &PublicKey) -> bool,
     ) -> Vec<Arc<dyn KeySigner>> {
         let is_usable = |key: PublicKey| state.map_or(key == self.party.into(), |state| has_role(state, &key));
-        self.lock().iter().filter(|key| is_usable(key.public_key())).cloned().collect()
+        self.keys.lock().iter().filter(|key| is_usable(key.public_key())).cloned().collect()
     }
 
     /// The spend keys, and how many of them must sign.
@@ -256,7 +253,7 @@ impl PolicySigner {
             }
         }
         if keys.len() - spare.len() > needed {
-            self.lock().sort_by_key(|key| !signatures.contains_key(&key.public_key()));
+            self.keys.lock().sort_by_key(|key| !signatures.contains_key(&key.public_key()));
         }
         Ok(signatures)
     }
@@ -304,13 +301,13 @@ impl Signer for PolicySigner {
     }
 
     fn key_signers(&self) -> Vec<Arc<dyn KeySigner>> {
-        self.lock().clone()
+        self.keys.lock().clone()
     }
 }
 
 impl Debug for PolicySigner {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let keys: Vec<PublicKey> = self.lock().iter().map(|key| key.public_key()).collect();
+        let keys: Vec<PublicKey> = self.keys.lock().iter().map(|key| key.public_key()).collect();
         formatter.debug_struct("PolicySigner").field("party", &self.party).field("keys", &keys).finish_non_exhaustive()
     }
 }

@@ -1,7 +1,7 @@
 //! Claims the positions for an operation. Waits for concurrent operations and for the wallet, and merges where necessary.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ledger::rejection::Part;
@@ -9,6 +9,7 @@ use ledger::view::LiveOutput;
 use ledger::{AssetType, Quantity, Rejection};
 use proto::convert::Consistency;
 use seams::compiled_once;
+use seams::sync::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -34,7 +35,7 @@ pub(super) struct FundsQueues {
 
 impl FundsQueues {
     fn for_asset(&self, asset: AssetType) -> Arc<tokio::sync::Mutex<Instant>> {
-        let mut by_asset = self.by_asset.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_asset = self.by_asset.lock();
         Arc::clone(by_asset.entry(asset).or_insert_with(|| Arc::new(Instant::now().into())))
     }
 }

@@ -18,7 +18,7 @@ mod offers;
 mod repeats;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -28,6 +28,7 @@ use ledger::view::LiveOutput;
 use ledger::{AssetType, Limits, LogTime, OutputId};
 use proto::Problem;
 use seams::compiled_once;
+use seams::sync::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
@@ -128,7 +129,7 @@ pub(super) struct SharedFunds(Arc<Mutex<Funds>>);
 
 impl SharedFunds {
     pub(super) fn lock(&self) -> MutexGuard<'_, Funds> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// The party's positions by asset, summed up.

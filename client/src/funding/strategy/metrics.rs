@@ -1,9 +1,10 @@
 //! Counters of a strategy.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use ledger::Rejection;
+use seams::sync::Mutex;
 
 /// Counts since the strategy was opened. Each request ends up in `settled` or `failed`. Each transaction ends up in
 /// `committed` or `rejected`, unless no node accepted it or its outcome is unknown.
@@ -43,7 +44,7 @@ pub(super) struct SharedMetrics(Arc<Mutex<Metrics>>);
 
 impl SharedMetrics {
     pub(super) fn lock(&self) -> MutexGuard<'_, Metrics> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(super) fn snapshot(&self) -> Metrics {

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, MutexGuard, Weak};
 
 use borsh::BorshDeserialize;
 use bytes::Bytes;
@@ -26,6 +26,7 @@ use futures::stream;
 use ledger::TransactionId;
 use ledger::identifier::canonical_bytes;
 use seams::compiled_once;
+use seams::sync::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{OnceCell, oneshot};
 
@@ -243,7 +244,7 @@ impl Outbox {
         let mut found = Vec::new();
         let recovering = async {
             found = self.resolve_stored(client).await?;
-            let reported = self.shared.reported.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let reported = self.shared.reported.lock().clone();
             let is_done = |id: &TransactionId| reported.as_ref().is_none_or(|reported| reported.contains(id));
             let done: BTreeSet<TransactionId> = resolved_ids(&found).filter(is_done).collect();
             let withdrawn = join_all(done.iter().map(|id| self.withdraw(id))).await;
@@ -317,19 +318,15 @@ impl Drop for WriterGuard {
 
 impl OutboxInner {
     fn mark_reported(&self, received: impl IntoIterator<Item = TransactionId>) {
-        self.reported.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_default().extend(received);
+        self.reported.lock().get_or_insert_default().extend(received);
     }
 
     fn queue(&self) -> MutexGuard<'_, OutboxQueue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn files(&self) -> MutexGuard<'_, OutboxFiles> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 
     fn apply(&self, changes: Vec<OutboxChange>) {
-        let mut files = self.files();
+        let mut files = self.files.lock();
         let (mut to_store, mut store_replies) = (BTreeMap::new(), Vec::new());
         let (mut rewritten, mut withdraw_replies) = (BTreeSet::new(), Vec::new());
         for change in changes {
@@ -402,7 +399,7 @@ impl OutboxInner {
     }
 
     fn stored_transactions(&self) -> Result<Vec<SignedTransaction>, OutboxFault> {
-        let mut files = self.files();
+        let mut files = self.files.lock();
         for path in self.disk.list(&self.directory).map_err(|source| fault(&self.directory, source, true))? {
             if path.extension().is_some_and(|extension| extension == EXTENSION) && !files.contents.contains_key(&path) {
                 let contents = self.disk.read(&path).and_then(|bytes| decode(&bytes));

@@ -1,7 +1,7 @@
 //! A mock endpoint whose node can be frozen, slowed down or replaced.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use client::testkit::{LocalLedger, LocalNode};
@@ -15,6 +15,7 @@ use futures::{FutureExt, StreamExt};
 use ledger::{AssetType, Quantity};
 use proto::wire;
 use seams::Entropy;
+use seams::sync::Mutex;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -69,11 +70,11 @@ impl FreezableNode {
     }
 
     pub(crate) fn behaviour(&self) -> Behaviour {
-        self.0.behaviour.lock().unwrap().clone()
+        self.0.behaviour.lock().clone()
     }
 
     pub(crate) fn configure(&self, change: impl FnOnce(&mut Behaviour)) {
-        change(&mut self.0.behaviour.lock().unwrap());
+        change(&mut self.0.behaviour.lock());
     }
 
     /// Stops the node, and starts another one at its address.

@@ -1,6 +1,6 @@
 //! Spans after traces are turned on.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures::FutureExt;
 use http::{HeaderMap, HeaderValue};
@@ -8,6 +8,7 @@ use opentelemetry::global;
 use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::propagation::TraceContextPropagator;
 use opentelemetry_sdk::trace::{SdkTracerProvider, SpanData, SpanExporter};
+use seams::sync::Mutex;
 use seams::traces::{Parent, Span, SpanKind};
 use tokio::time::Instant;
 
@@ -20,14 +21,14 @@ struct CollectingExporter(Arc<Mutex<Vec<SpanData>>>);
 
 impl SpanExporter for CollectingExporter {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
-        self.0.lock().unwrap().extend(batch);
+        self.0.lock().extend(batch);
         Ok(())
     }
 }
 
 impl CollectingExporter {
     fn find_span(&self, name: &str) -> SpanData {
-        self.0.lock().unwrap().iter().find(|span| span.name == name).unwrap().clone()
+        self.0.lock().iter().find(|span| span.name == name).unwrap().clone()
     }
 }
 
@@ -53,7 +54,7 @@ pub(crate) fn spans_join_the_callers_trace_if_it_is_sampled() {
     submission.parent().name_in(&mut outgoing);
     assert!(!submission.is_sampled() && outgoing["traceparent"].to_str().unwrap().ends_with("-00"));
     drop((bundle, submission));
-    assert!(exporter.0.lock().unwrap().is_empty());
+    assert!(exporter.0.lock().is_empty());
 
     let submission = Span::entry("submission", SpanKind::Server, &caller_context("01"), started_at);
     let bundle = Span::child("bundle", SpanKind::Internal, &submission.parent());

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::task::Context;
 use std::time::Duration;
 
 use futures::task::AtomicWaker;
+use seams::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::health::IncidentCounter;
@@ -118,7 +119,7 @@ impl ConnectionTable {
     }
 
     fn lock_connections(&self) -> MutexGuard<'_, OpenConnections> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock()
     }
 }
 

@@ -1,7 +1,9 @@
 //! Counts events that raise a warning for a while, such as a dropped log line.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 use std::time::{Duration, Instant};
+
+use seams::sync::Mutex;
 
 /// How long the warning stays active: longer than a usual scrape interval.
 const WARNING_DURATION: Duration = Duration::from_secs(60);
@@ -29,6 +31,6 @@ impl IncidentCounter {
     }
 
     fn state(&self) -> MutexGuard<'_, (u64, Option<Instant>)> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

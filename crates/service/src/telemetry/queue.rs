@@ -2,8 +2,10 @@
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 use std::time::Duration;
+
+use seams::sync::{Condvar, Mutex};
 
 use crate::health::IncidentCounter;
 
@@ -46,8 +48,12 @@ impl LogQueue {
 
     /// Waits for a line and writes it.
     pub(super) fn write_next(&self, output: &mut impl Write) {
-        let pending = self.changed.wait_while(self.pending(), |pending| pending.lines.is_empty());
-        let line = pending.unwrap_or_else(PoisonError::into_inner).lines.pop_front().unwrap_or_default();
+        let line = self
+            .changed
+            .wait_while(self.pending(), |pending| pending.lines.is_empty())
+            .lines
+            .pop_front()
+            .unwrap_or_default();
         if output.write_all(&line).is_err() {
             self.dropped.record();
         }
@@ -60,7 +66,7 @@ impl LogQueue {
     }
 
     fn pending(&self) -> MutexGuard<'_, PendingLines> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending.lock()
     }
 }
 

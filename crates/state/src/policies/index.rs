@@ -1,11 +1,12 @@
 //! Which parties have a policy, and a cache of the states that were read recently. Both are bounded, and change no outcome.
 
 use std::fmt;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use foldhash::HashMap;
 use ledger::Party;
 use ledger::policy::PolicyState;
+use seams::sync::RwLock;
 
 /// The maximum number of parties in the index, which then takes 86 MB. Further parties are looked up in the cache or on
 /// disk.
@@ -38,7 +39,7 @@ impl PolicyIndex {
         } else {
             self.is_incomplete = true;
         }
-        for generation in self.cache.get_mut().unwrap_or_else(PoisonError::into_inner) {
+        for generation in self.cache.get_mut() {
             generation.remove(&party);
         }
     }
@@ -55,7 +56,7 @@ impl PolicyIndex {
     }
 
     pub(super) fn cached(&self, party: &Party) -> Option<Option<Arc<PolicyState>>> {
-        let generations = self.cache.read().unwrap_or_else(PoisonError::into_inner);
+        let generations = self.cache.read();
         if let Some(state) = generations[0].get(party) {
             return Some(state.clone());
         }
@@ -66,7 +67,7 @@ impl PolicyIndex {
     }
 
     pub(super) fn cache(&self, party: Party, state: Option<Arc<PolicyState>>) {
-        let [newer, older] = &mut *self.cache.write().unwrap_or_else(PoisonError::into_inner);
+        let [newer, older] = &mut *self.cache.write();
         if newer.len() >= GENERATION_ENTRIES_MAX {
             *older = std::mem::take(newer);
         }

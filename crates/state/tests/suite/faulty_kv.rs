@@ -1,11 +1,12 @@
 //! A real store with hooks and injected faults.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use seams::sync::Mutex;
 use storage::{
     KvChanges, KvOptions, KvStore, Manifest, RocksKv, RowExpiry, SnapshotSink, SnapshotSource, StorageFault, Table,
     WriteOptions, WrittenPart,
@@ -40,7 +41,7 @@ impl FaultyKv {
     }
 
     fn run_read_hook<T>(&self, result: T) -> T {
-        if let Ok(mut hook) = self.after_read.try_lock() {
+        if let Some(mut hook) = self.after_read.try_lock() {
             hook.iter_mut().for_each(|hook| hook());
         }
         result
@@ -103,7 +104,7 @@ impl KvStore for FaultyKv {
         on_taken: Box<dyn FnOnce() + '_>,
     ) -> Result<Arc<dyn SnapshotSource>, StorageFault> {
         let checkpoint = self.kv.checkpoint(label, on_taken)?;
-        if let Some(during_checkpoint) = self.during_checkpoint.lock().unwrap().take() {
+        if let Some(during_checkpoint) = self.during_checkpoint.lock().take() {
             during_checkpoint();
         }
         Ok(checkpoint)

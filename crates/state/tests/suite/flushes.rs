@@ -31,7 +31,7 @@ fn a_flush_does_not_wait_for_a_snapshot_to_be_hashed() {
     let snapshot_head = state.head();
     let (done, written) = mpsc::channel();
     let writer = Arc::clone(&state);
-    *kv.during_checkpoint.lock().unwrap() = Some(Box::new(move || {
+    *kv.during_checkpoint.lock() = Some(Box::new(move || {
         std::thread::spawn(move || {
             apply_validator_change(&writer, 2);
             done.send(writer.flush().is_ok())

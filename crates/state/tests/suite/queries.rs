@@ -45,7 +45,7 @@ fn commit(state: &Arc<LedgerState>, transaction: Transaction, flushes: usize) {
 fn a_transaction_commits_during_every_read_of_a_query() {
     let ((_replica, state, kv), reads) = (flushed_ledger(), Arc::new(AtomicUsize::new(0)));
     let (writer, counter, mut nonces) = (Arc::clone(&state), Arc::clone(&reads), 1_000..);
-    *kv.after_read.lock().unwrap() = Some(Box::new(move || {
+    *kv.after_read.lock() = Some(Box::new(move || {
         counter.fetch_add(1, Ordering::Relaxed);
         commit(&writer, issue(nonces.next().unwrap(), 7, 1), 0);
     }));
@@ -65,7 +65,7 @@ fn a_transaction_commits_during_every_read_of_a_query() {
     for (number, query) in queries.iter().enumerate() {
         assert!(query() && reads.swap(0, Ordering::Relaxed) > 0, "query {number}");
     }
-    kv.after_read.lock().unwrap().take();
+    kv.after_read.lock().take();
 }
 
 /// Queries a page of holdings, and interrupts the query after read number `interrupted_read` to spend the first output
@@ -73,13 +73,13 @@ fn a_transaction_commits_during_every_read_of_a_query() {
 fn page_is_correct(interrupted_read: usize, flushes: usize) -> bool {
     let (_replica, state, kv) = flushed_ledger();
     let (payment, writer, mut reads) = (pay(1_000, 1, &all_holdings(&state, 1, 200)[0], 3), Arc::clone(&state), 0..);
-    *kv.after_read.lock().unwrap() = Some(Box::new(move || {
+    *kv.after_read.lock() = Some(Box::new(move || {
         if reads.next() == Some(interrupted_read) {
             commit(&writer, payment.clone(), flushes);
         }
     }));
     let page = state.holdings(&key(1).party(), None, 3);
-    kv.after_read.lock().unwrap().take();
+    kv.after_read.lock().take();
     page.ok() == Some(state.holdings(&key(1).party(), None, 3).unwrap())
 }
 

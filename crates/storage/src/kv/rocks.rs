@@ -18,7 +18,7 @@ use std::{
     ops::Deref,
     path::{Path, PathBuf},
     sync::{
-        Arc, PoisonError, RwLock, RwLockReadGuard,
+        Arc, RwLockReadGuard,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Instant,
@@ -29,6 +29,7 @@ use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType,
     Direction, FlushOptions, IteratorMode, Options, PrefixRange, ReadOptions, WriteBatch,
 };
+use seams::sync::RwLock;
 
 pub(crate) use self::expiry::Expiries;
 pub use self::volume::RocksVolume;
@@ -416,7 +417,7 @@ impl fmt::Debug for RocksInner {
 
 impl RocksInner {
     fn content(&self) -> RwLockReadGuard<'_, Generation> {
-        self.content.read().unwrap_or_else(PoisonError::into_inner)
+        self.content.read()
     }
 
     fn new_generation(&self) -> u64 {
@@ -432,7 +433,7 @@ impl RocksInner {
             // if the removal fails, the directory is removed at the next start
             drop(directory::remove(&prepared));
         })?;
-        let mut content = self.content.write().unwrap_or_else(PoisonError::into_inner);
+        let mut content = self.content.write();
         // if it is unknown which generation the pointer names, neither may be written any more
         self.poison.record_failure(write_generation_pointer(root, generation))?;
         let replaced = std::mem::replace(&mut *content, next);

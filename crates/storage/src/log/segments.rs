@@ -28,7 +28,7 @@ use std::{
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, MutexGuard,
         mpsc::{self, Receiver, SyncSender},
     },
     thread::{self, JoinHandle},
@@ -39,6 +39,7 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt};
 use seams::priority::Priority;
 use seams::stages::Stage;
+use seams::sync::Mutex;
 use tokio::sync::oneshot;
 
 use self::file::{ActiveSegment, SegmentHeader};
@@ -213,7 +214,7 @@ impl fmt::Debug for SegmentLog {
 
 impl SegmentLogInner {
     fn durable(&self) -> MutexGuard<'_, DurableLog> {
-        self.durable.lock().unwrap_or_else(PoisonError::into_inner)
+        self.durable.lock()
     }
 }
 

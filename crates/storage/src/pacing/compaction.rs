@@ -1,8 +1,10 @@
 //! Runs compactions at a small multiple of the ingest rate, and faster as they fall behind.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use seams::sync::Mutex;
 
 /// The minimum compaction rate. Without a backlog, each compaction runs at the ingest rate of the whole database, which
 /// is a small multiple of its own table's ingest rate.
@@ -27,7 +29,7 @@ impl CompactionPace {
     /// furthest behind.
     pub(crate) fn record_ingest(&self, directory: &Path, bytes: usize, surplus_runs: u64) {
         let has_free_space = super::has_free_space(directory);
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         let previous_ingest = state.ingested_at.replace(Instant::now()).filter(|_| has_free_space);
         state.bytes_per_second =
             previous_ingest.map(|previous_ingest| rate(bytes, previous_ingest.elapsed(), surplus_runs));
@@ -59,7 +61,7 @@ impl PacedCompaction {
             return;
         }
         let bytes = u64::try_from(std::mem::take(&mut self.step_bytes)).unwrap_or_default();
-        let rate = self.pace.0.lock().unwrap_or_else(PoisonError::into_inner).bytes_per_second;
+        let rate = self.pace.0.lock().bytes_per_second;
         let duration = Duration::from_micros(rate.map_or(0, |rate| bytes * 1_000_000 / rate));
         std::thread::sleep(duration.saturating_sub(self.step_started_at.elapsed()));
         self.step_started_at = Instant::now();

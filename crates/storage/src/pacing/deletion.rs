@@ -10,12 +10,13 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{DirEntryExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, Once, PoisonError};
+use std::sync::{MutexGuard, Once};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Resource, getrlimit};
 use seams::stages::Stage;
+use seams::sync::Mutex;
 
 const PACED_EXTENSIONS: [&str; 3] = ["sst", "segment", "filter"];
 /// The magic numbers of ext4 and XFS. On other file systems, holding a deleted file open can do harm: NFS, for example,
@@ -58,7 +59,7 @@ impl Drop for PacedDeletion {
 }
 
 fn lock_held_files() -> MutexGuard<'static, HeldFiles> {
-    HELD_FILES.lock().unwrap_or_else(PoisonError::into_inner)
+    HELD_FILES.lock()
 }
 
 fn run() {

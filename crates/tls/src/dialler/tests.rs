@@ -29,7 +29,7 @@ impl MockHost {
         let (receiver, count) = (Mutex::new(receiver), Arc::clone(&lookups));
         let lookup = move |_: &str| {
             count.fetch_add(1, Ordering::Relaxed);
-            receiver.lock().unwrap().recv().map_err(io::Error::other)
+            receiver.lock().recv().map_err(io::Error::other)
         };
         let old = TcpListener::bind((OLD_IP, 0)).await.unwrap();
         let port = old.local_addr().unwrap().port();

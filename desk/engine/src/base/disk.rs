@@ -7,13 +7,14 @@ pub(crate) mod memory;
 use std::fmt::Debug;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use client::AddressBook;
 use client::strategy::{Outbox, OutboxFault};
 use proto::{Problem, ProblemKind};
 use rusqlite::Connection;
+use seams::sync::Mutex;
 use tokio::sync::oneshot;
 
 /// How long a write waits for another process to release its lock on the database.

@@ -2,7 +2,9 @@
 
 use std::collections::HashMap;
 use std::ops::Deref;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
+
+use seams::sync::Mutex;
 
 type CountedEntries<T> = HashMap<[u8; 32], (Arc<T>, usize)>;
 
@@ -32,7 +34,7 @@ impl<T> RefCountedMap<T> {
     }
 
     fn values(&self) -> MutexGuard<'_, CountedEntries<T>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

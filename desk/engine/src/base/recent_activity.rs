@@ -2,11 +2,11 @@
 //! instruction latencies.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use client::BatchEvents;
 use ledger::{EventKind, Head, LogTime, Sequence, SettlementEvent};
+use seams::sync::Mutex;
 
 /// The number of seconds for which activity samples are retained.
 pub const ACTIVITY_WINDOW_SECONDS: u64 = 120;
@@ -44,13 +44,13 @@ pub struct ActivitySample {
 
 impl RecentActivity {
     pub(crate) fn record_head(&self, head: &Head) {
-        let mut window = self.lock();
+        let mut window = self.0.lock();
         let before = window.head.replace(*head).map_or(u64::MAX, |before| before.size.get());
         window.sample_at(head.log_time).transactions += head.size.get().saturating_sub(before);
     }
 
     pub(crate) fn record_settlements(&self, batch: &BatchEvents, should_count: impl Fn(&SettlementEvent) -> bool) {
-        let mut window = self.lock();
+        let mut window = self.0.lock();
         if batch.head.batch <= window.last_counted_batch {
             return;
         }
@@ -65,11 +65,11 @@ impl RecentActivity {
 
     /// The settlements of the followed parties that the desk has read since its start.
     pub fn settlements(&self) -> u64 {
-        self.lock().settlements
+        self.0.lock().settlements
     }
 
     pub(crate) fn record_instruction(&self, now: LogTime, latency: Duration) {
-        let mut window = self.lock();
+        let mut window = self.0.lock();
         let second = window.sample_at(now);
         match second.latencies.get_mut(second.instructions % LATENCY_SAMPLES_MAX) {
             Some(oldest) => *oldest = latency,
@@ -85,19 +85,15 @@ impl RecentActivity {
 
     /// The head up to which the desk has followed the ledger, according to the node that it follows.
     pub fn head(&self) -> Option<Head> {
-        self.lock().head
+        self.0.lock().head
     }
 
     /// Returns the samples of the complete seconds before `now`, oldest first.
     pub fn samples_before(&self, now: LogTime) -> Vec<ActivitySample> {
-        let (window, now) = (self.lock(), now.unix_millis() / 1_000);
+        let (window, now) = (self.0.lock(), now.unix_millis() / 1_000);
         (now.saturating_sub(ACTIVITY_WINDOW_SECONDS)..now)
             .map(|second| window.samples.get(&second).cloned().unwrap_or_default())
             .collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ActivityWindow> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,7 +1,8 @@
 //! Coalesces concurrent reads, so that callers that need fresh data at about the same time share one ledger request.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use seams::sync::Mutex;
 use tokio::sync::OnceCell;
 
 /// Allows one request in flight at a time. Callers that arrive during a request share the next request.
@@ -20,7 +21,7 @@ impl<T> Default for SharedRead<T> {
 impl<T: Clone> SharedRead<T> {
     /// Returns the response to a request that was sent after this call began.
     pub(crate) async fn fetch(&self, request: impl Future<Output = T>) -> T {
-        let next_response = || self.next_response.lock().unwrap_or_else(PoisonError::into_inner);
+        let next_response = || self.next_response.lock();
         let response = Arc::clone(&next_response());
         let send = || async {
             let _guard = self.request_lock.lock().await;

@@ -1,7 +1,7 @@
 //! Code shared by the desk's SQLite databases: opening, schema migration, and the worker that runs their jobs in order.
 
 use std::path::Path;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use borsh::BorshDeserialize;
 use rusqlite::types::Type;
@@ -49,7 +49,7 @@ impl Database {
     ) -> Result<(Self, T), DeskFault> {
         let unusable = |fault| DeskFault::file(path, (schema.describe_error)(&fault));
         let shared = disk.open_database(path).map_err(unusable)?;
-        let connection = shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let connection = shared.lock();
         connection.set_prepared_statement_cache_capacity(64);
         let (found, newest) = (format_version(&connection).map_err(unusable)?, schema.migrations.len());
         let Some(format) = usize::try_from(found).ok().filter(|format| *format <= newest) else {
@@ -73,7 +73,7 @@ impl Database {
 
     /// Runs a job on the calling thread. Use it only during start-up.
     pub(crate) fn run_blocking<T>(&self, job: impl FnOnce(&Connection) -> T) -> T {
-        job(&self.connection.lock().unwrap_or_else(PoisonError::into_inner))
+        job(&self.connection.lock())
     }
 
     /// Queues a job at once. It runs after all earlier ones, even if the receiver is dropped.
@@ -83,7 +83,7 @@ impl Database {
     ) -> oneshot::Receiver<T> {
         let ((reply, result), connection) = (oneshot::channel(), Arc::clone(&self.connection));
         self.worker.execute(Box::new(move || {
-            drop(reply.send(job(&connection.lock().unwrap_or_else(PoisonError::into_inner))));
+            drop(reply.send(job(&connection.lock())));
         }));
         result
     }

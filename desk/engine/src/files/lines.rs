@@ -5,7 +5,7 @@
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use futures::StreamExt;
 use futures::stream::BoxStream;
@@ -83,8 +83,8 @@ pub(super) struct FileSession {
     pub(super) started_at: LogTime,
     pub(super) properties: FileProperties,
     /// The queued instructions that this file has held or cancelled.
-    stopped_instructions: std::sync::Mutex<BTreeSet<u64>>,
-    index: Arc<std::sync::Mutex<FileIndex>>,
+    stopped_instructions: seams::sync::Mutex<BTreeSet<u64>>,
+    index: Arc<seams::sync::Mutex<FileIndex>>,
 }
 
 type StartedLine = Result<JoinHandle<(PlannedLine, LineReport)>, Problem>;
@@ -154,7 +154,7 @@ impl LineRunner {
             planner,
             started_at,
             properties,
-            stopped_instructions: std::sync::Mutex::default(),
+            stopped_instructions: seams::sync::Mutex::default(),
             index,
         };
         let needs_approval = self.instruction_service.has_approval_thresholds()
@@ -191,7 +191,7 @@ impl LineRunner {
 
 impl FileSession {
     pub(super) fn stopped_instructions(&self) -> MutexGuard<'_, BTreeSet<u64>> {
-        self.stopped_instructions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.stopped_instructions.lock()
     }
 
     pub(super) async fn with_index<T: Send + 'static>(
@@ -199,7 +199,7 @@ impl FileSession {
         job: impl FnOnce(&FileIndex) -> rusqlite::Result<T> + Send + 'static,
     ) -> Result<T, Problem> {
         let index = Arc::clone(&self.index);
-        let job = move || job(&index.lock().unwrap_or_else(PoisonError::into_inner));
+        let job = move || job(&index.lock());
         self.runner.spool.disk().run(job).await?.map_err(spool_error)
     }
 

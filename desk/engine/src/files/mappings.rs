@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use proto::Problem;
+use seams::sync::Mutex;
 use serde::{Deserialize, Serialize};
 use toml_edit::DocumentMut;
 use trades::{FileMapping, NamedMapping};
@@ -147,7 +148,7 @@ impl Mappings {
     /// Fails if the mapping is invalid, another mapping has the same header, or the file cannot be read or written.
     pub fn save(&self, mapping: &SavedMapping) -> Result<SavedMapping, EngineError> {
         let new = mapping.parse()?;
-        let _write_guard = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _write_guard = self.write_lock.lock();
         if let Some(other) =
             self.named_mappings()?.iter().find(|other| other.name != new.name && other.has_same_header(&new))
         {
@@ -172,7 +173,7 @@ impl Mappings {
     /// # Errors
     /// Fails if no mapping has this name, or the file cannot be read or written.
     pub fn remove(&self, name: &str) -> Result<(), Problem> {
-        let _write_guard = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _write_guard = self.write_lock.lock();
         let (others, Some(_)) = self.text_without(name)? else { return Err(Problem::not_found("mapping", name)) };
         self.disk.write_text(&self.file, &others).map_err(|fault| self.file_error(fault))
     }

@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::Display;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use client::holdings::LOOKUPS_MAX;
@@ -16,6 +16,7 @@ use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::{AssetDescription, AssetType, Quantity, Sequence};
 use proto::{Problem, ProblemKind};
+use seams::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::base::keyed::RefCountedMap;
@@ -120,7 +121,7 @@ impl Assets {
     /// Clears the whole cache, including descriptions. Called after an outage, because rolled-back disks may be missing
     /// a description even if they have all events.
     pub(crate) fn clear_cache(&self) {
-        self.lock().clear();
+        self.cache.lock().clear();
     }
 
     /// Returns the issuer's description of an asset. `None` may be a second out of date, but is newer than the last
@@ -191,7 +192,7 @@ impl Assets {
             number.quantity(cached.decimals()).map_err(|fault| Problem::bad_request(field, fault.to_string()))?;
         if cached.decimals().is_none() && !cached.was_counted_in_minor_units && !is_dry_run {
             self.journal.set_counted_in_minor_units(asset).await?;
-            self.lock().entry(asset).and_modify(|cached| cached.was_counted_in_minor_units = true);
+            self.cache.lock().entry(asset).and_modify(|cached| cached.was_counted_in_minor_units = true);
         }
         Ok((asset, quantity))
     }
@@ -218,7 +219,8 @@ impl Assets {
 
     /// Returns the status of an asset as of some time after this call started.
     pub(crate) async fn current_status(&self, asset: &AssetType) -> Result<AssetStatus, Problem> {
-        let described = self.lock().get(asset).filter(|cached| cached.decimals().is_some()).map(|it| it.status.clone());
+        let described =
+            self.cache.lock().get(asset).filter(|cached| cached.decimals().is_some()).map(|it| it.status.clone());
         match described {
             Some(status) => Ok(status),
             None => Ok(Box::pin(self.fetch(asset)).await?.status),
@@ -236,7 +238,7 @@ impl Assets {
     /// known, earlier releases read whole units.
     pub(crate) fn earlier_meaning(&self, text: &str) -> Option<(String, Option<Sequence>)> {
         let (number, asset) = self.parse_number_and_asset("amount", text).ok()?;
-        let cached = self.lock().get(&asset).filter(|cached| cached.needs_decimal_point()).cloned()?;
+        let cached = self.cache.lock().get(&asset).filter(|cached| cached.needs_decimal_point()).cloned()?;
         let meant_whole_units =
             cached.status.undescribed_use == UndescribedUse::Unknown && !cached.was_counted_in_minor_units;
         let written =
@@ -261,17 +263,17 @@ impl Assets {
         Ok((number, self.names.asset(field, asset)?))
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<AssetType, CachedAsset>> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn is_recent(&self, cached: &CachedAsset) -> bool {
         cached.generation == self.generation.load(Ordering::Relaxed) && cached.fetched_at.elapsed() < UNDESCRIBED_TTL
     }
 
     async fn get_or_fetch(&self, asset: &AssetType) -> Result<CachedAsset, Problem> {
-        let cached =
-            self.lock().get(asset).filter(|cached| cached.decimals().is_some() || self.is_recent(cached)).cloned();
+        let cached = self
+            .cache
+            .lock()
+            .get(asset)
+            .filter(|cached| cached.decimals().is_some() || self.is_recent(cached))
+            .cloned();
         match cached {
             Some(cached) => Ok(cached),
             // boxed, so that the rare call does not enlarge the task of every instruction
@@ -287,13 +289,13 @@ impl Assets {
 
     async fn query(&self, asset: &AssetType) -> Result<CachedAsset, Problem> {
         let (fetched_at, generation) = (Instant::now(), self.generation.load(Ordering::Relaxed));
-        let previous = self.lock().get(asset).cloned();
+        let previous = self.cache.lock().get(asset).cloned();
         let status = self.status(asset, previous.as_ref().map(|cached| &cached.status)).await?;
         let was_counted_in_minor_units = match previous {
             Some(cached) => cached.was_counted_in_minor_units,
             None => self.journal.was_counted_in_minor_units(*asset).await?,
         };
-        let mut cache = self.lock();
+        let mut cache = self.cache.lock();
         let was_counted_in_minor_units =
             was_counted_in_minor_units || cache.get(asset).is_some_and(|cached| cached.was_counted_in_minor_units);
         if cache.len() >= CACHED_ASSETS_MAX {

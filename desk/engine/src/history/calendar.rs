@@ -7,14 +7,15 @@
 //! already expired. The ledger sequences and rejects the transaction in a new batch, whose time is subject to the
 //! nodes' clock guards.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use client::{Client, Consistency, Context, Outcome, TransactionBuilder};
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::LogTime;
 use proto::{Problem, ProblemKind};
+use seams::sync::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -136,8 +137,7 @@ impl Calendar {
 
     /// Returns the ledger's clock offset, or `None` if the local clock has not been calibrated or has jumped since.
     fn offset_ms(&self) -> Option<i64> {
-        let (local_time, mut calibration) =
-            (self.client.now(), self.calibration.lock().unwrap_or_else(PoisonError::into_inner));
+        let (local_time, mut calibration) = (self.client.now(), self.calibration.lock());
         calibration.take_if(|it| {
             it.local_time.plus_millis(millis(it.measured_at.elapsed())).unix_millis().abs_diff(local_time.unix_millis())
                 > CLOCK_JUMP_THRESHOLD_MS
@@ -185,8 +185,7 @@ impl Calendar {
         // Use an upper bound, so that the desk queries the ledger too early rather than too late.
         let (ledger, local_time) = (time.plus_millis(millis(sent_at.elapsed())), self.client.now());
         let offset_ms = ledger.unix_millis().wrapping_sub(local_time.unix_millis()).cast_signed();
-        *self.calibration.lock().unwrap_or_else(PoisonError::into_inner) =
-            Some(Calibration { measured_at: Instant::now(), local_time, offset_ms });
+        *self.calibration.lock() = Some(Calibration { measured_at: Instant::now(), local_time, offset_ms });
         Ok(())
     }
 }

@@ -5,8 +5,8 @@ mod open_proposals;
 mod resume;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use client::{BatchEvents, Client, Consistency, LedgerMismatch};
@@ -14,6 +14,7 @@ use futures::StreamExt;
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::{EventKind, Head, Party, TermsId};
 use proto::{Problem, ProblemKind};
+use seams::sync::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -233,16 +234,12 @@ impl Follower {
     /// Returns the time since the follower last received a batch or confirmed that the journal is current. Zero before
     /// the first contact.
     pub fn time_since_contact(&self) -> Duration {
-        self.last_contact_at().map(|at| at.elapsed()).unwrap_or_default()
-    }
-
-    fn last_contact_at(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.last_contact_at.lock().unwrap_or_else(PoisonError::into_inner)
+        self.last_contact_at.lock().map(|at| at.elapsed()).unwrap_or_default()
     }
 
     /// Returns the reason why the desk is currently not following the ledger, if any.
     pub(crate) fn outage(&self) -> Option<String> {
-        self.outage.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.outage.lock().clone()
     }
 
     /// Follows the ledger, reconnecting as needed. Returns only on a fatal fault.
@@ -280,7 +277,7 @@ impl Follower {
         self.is_ledger_verified.send_replace(true);
         self.names.mark_followed(&followed.parties);
         self.set_outage(None);
-        self.last_contact_at().get_or_insert_with(Instant::now);
+        self.last_contact_at.lock().get_or_insert_with(Instant::now);
         let (mut written_at, mut is_behind) = (Instant::now(), false);
         loop {
             // The ledger has been assigned its first incarnation, which the journal must record.
@@ -300,7 +297,7 @@ impl Follower {
                 self.journal.checkpoint().await.map_err(journal_failed)?;
                 is_behind = self.client.position(Consistency::Linearizable).await?.batch > self.reached_batch();
                 if !is_behind {
-                    *self.last_contact_at() = Some(Instant::now());
+                    *self.last_contact_at.lock() = Some(Instant::now());
                 }
                 continue;
             };
@@ -323,7 +320,7 @@ impl Follower {
             }
             followed.head = Some(head);
             self.reached_batch.send_replace(head.batch);
-            *self.last_contact_at() = Some(Instant::now());
+            *self.last_contact_at.lock() = Some(Instant::now());
             // Submissions have moved to the leader, which sees a commit a few milliseconds before the other nodes.
             if self.client.endpoint_in_use() != endpoint {
                 return Ok(());
@@ -346,7 +343,7 @@ impl Follower {
 
     /// Records the current outage, and logs only when an outage starts or ends.
     fn set_outage(&self, outage: Option<String>) {
-        let mut current = self.outage.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.outage.lock();
         match (&*current, &outage) {
             (None, Some(outage)) => tracing::warn!("{outage}"),
             (Some(_), None) => tracing::info!("the desk is following the ledger again"),

@@ -2,7 +2,7 @@
 //! seconds.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use client::holdings::{Accumulator, PAGE_OUTPUTS, accumulate};
 use client::{Client, Consistency, Total};
@@ -10,6 +10,7 @@ use injected_bugs::{InjectedBug, is_injected};
 use ledger::view::LiveOutput;
 use ledger::{Allocation, AssetType, Contract, Head, LogTime, OutputId, Party, Quantity, Sequence};
 use proto::Problem;
+use seams::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::base::recent_activity::RecentActivity;
@@ -134,10 +135,6 @@ impl Holdings {
         })
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Party, BalanceCacheEntry>> {
-        self.by_party.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns a party's balances at a single point in time.
     pub async fn balances(&self, party: &Party) -> Result<HeldAssets, Problem> {
         Ok(self.balances_with_head(party).await?.0)
@@ -154,7 +151,7 @@ impl Holdings {
     pub async fn cached_balances(self: &Arc<Self>, party: &Party) -> Result<CachedBalances, Problem> {
         let ledger_size = self.recent_activity.log_size();
         let page = self.client.holdings(party, None, PAGE_OUTPUTS, Consistency::AtLeast(ledger_size)).await?;
-        let mut by_party = self.lock();
+        let mut by_party = self.by_party.lock();
         if page.next.is_none() {
             by_party.remove(party);
             return Ok(CachedBalances::Current(Arc::new(
@@ -178,7 +175,7 @@ impl Holdings {
         let _guard = self.recount_lock.lock().await;
         let (started_at, ledger_size, time) = (Instant::now(), self.recent_activity.log_size(), self.client.now());
         let balances = self.balances(&party).await.map(Arc::new);
-        if let Some(entry) = self.lock().get_mut(&party) {
+        if let Some(entry) = self.by_party.lock().get_mut(&party) {
             entry.next_recount_at = Some(Instant::now());
             // The error is ignored, because the web UI itself reports that no node responds.
             if let Ok(balances) = balances {

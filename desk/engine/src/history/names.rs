@@ -14,13 +14,14 @@ mod rotation;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, MutexGuard, Weak};
 use std::time::Duration;
 
 use client::party_file::PartyFile;
 use client::{AddressBook, Client, NameFault, PolicyStatus, Signer, quoted_text};
 use ledger::{AssetType, Party};
 use proto::Problem;
+use seams::sync::Mutex;
 use tokio::sync::watch;
 
 use crate::base::disk::DeskDisk;
@@ -143,7 +144,7 @@ impl Names {
     }
 
     fn lock(&self) -> MutexGuard<'_, NameState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Reloads the address book, saves its name bindings, and only then publishes it.

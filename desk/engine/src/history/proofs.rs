@@ -4,7 +4,7 @@
 //! operator sets a retention period. The task runs in the background, and pauses between rounds unless the retention
 //! period is below one day.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use client::verdict::ProofFile;
@@ -14,6 +14,7 @@ use ledger::description::SignedDescription;
 use ledger::policy::SignedPolicyStatement;
 use ledger::{Hash, Limits, NoteId, Sequence, TransactionId};
 use proto::{Problem, ProblemKind};
+use seams::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::history::follower::{Follower, retained_history_start};
@@ -223,19 +224,15 @@ impl ProofArchiver {
         }
         let receipts = if pending.len() == ROUND_TRANSACTIONS_MAX { Backlog::More } else { Backlog::None };
         let attestations = self.attestation_round().await?;
-        let disputes = if self.dispute().is_some() { Backlog::AwaitingAttestations } else { Backlog::None };
+        let disputes = if self.dispute.lock().is_some() { Backlog::AwaitingAttestations } else { Backlog::None };
         Ok(receipts.max(attestations).max(disputes))
-    }
-
-    fn dispute(&self) -> MutexGuard<'_, Option<DisputedProof>> {
-        self.dispute.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The first disputed proof, unless the ledger has superseded its verdict or pruned it since the last round.
     async fn open_dispute(&self) -> Result<Option<DisputedProof>, Problem> {
-        let Some(dispute) = *self.dispute() else { return Ok(None) };
+        let Some(dispute) = *self.dispute.lock() else { return Ok(None) };
         let open = self.retained_proof(&dispute.transaction).await?.filter(is_disputed).map(|_| dispute);
-        *self.dispute() = open;
+        *self.dispute.lock() = open;
         Ok(open)
     }
 
@@ -268,7 +265,7 @@ impl ProofArchiver {
                 Some(DisputedProof { transaction: record.transaction, sequence: record.sequence, next })
             });
             self.journal.store_proofs(ProofStage::Attestations, proofs, dispute.map_or(next, |it| it.sequence)).await?;
-            *self.dispute() = dispute;
+            *self.dispute.lock() = dispute;
         }
         Ok(match pending.len() {
             ROUND_TRANSACTIONS_MAX => Backlog::More,

@@ -1,10 +1,11 @@
 //! The netting task's wake-ups, and its back-off after failures.
 
+use std::sync::MutexGuard;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use ledger::Limits;
+use seams::sync::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -55,7 +56,7 @@ impl NettingState {
     }
 
     pub(super) fn backoff(&self) -> MutexGuard<'_, Option<Backoff>> {
-        self.backoff.lock().unwrap_or_else(PoisonError::into_inner)
+        self.backoff.lock()
     }
 
     pub(super) fn record_failure(&self, trades: usize, NettingFailure { trade_index: trade, error }: &NettingFailure) {

@@ -1,9 +1,10 @@
 //! Shared access to the in-memory book of open instructions and its durable store.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use proto::Problem;
+use seams::sync::Mutex;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
@@ -35,7 +36,7 @@ pub(super) struct BookStore {
 impl BookStore {
     /// Runs `work` on the locked book, and passes the changed entries to the store.
     pub(super) fn with_book<T>(&self, work: impl FnOnce(&mut Book) -> T) -> T {
-        let (mut book, now) = (self.book.lock().unwrap_or_else(PoisonError::into_inner), self.calendar.timestamp());
+        let (mut book, now) = (self.book.lock(), self.calendar.timestamp());
         let today = self.calendar.today();
         book.set_time(now, today, self.calendar.business_days().on_or_after(today));
         let (was_empty, mut changed) = (book.entries.is_empty(), book.refresh());

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use borsh::BorshDeserialize;
 use injected_bugs::{InjectedBug, is_injected};
@@ -12,6 +12,7 @@ use ledger::{LogTime, Party, SettlementReference};
 use proto::Problem;
 use rusqlite::types::FromSqlError;
 use rusqlite::{Connection, OptionalExtension, Result, Row, params};
+use seams::sync::Mutex;
 use tokio::sync::watch;
 
 use super::entry::{InstructionEnd, QueuedInstruction, QueuedState};
@@ -143,7 +144,7 @@ impl InstructionStore {
 
     /// Schedules an atomic write of these entries, without waiting for it.
     pub(super) fn write(&self, entries: Vec<QueuedInstruction>) {
-        let mut unwritten = self.unwritten.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut unwritten = self.unwritten.lock();
         let needs_job = unwritten.is_empty() && !entries.is_empty();
         unwritten.extend(entries.into_iter().map(|entry| (entry.number, entry)));
         if !needs_job {
@@ -151,7 +152,7 @@ impl InstructionStore {
         }
         let (unwritten, failure) = (Arc::clone(&self.unwritten), self.failure.clone());
         drop(self.database.run(move |connection| {
-            let entries = std::mem::take(&mut *unwritten.lock().unwrap_or_else(PoisonError::into_inner));
+            let entries = std::mem::take(&mut *unwritten.lock());
 
             let has_failed = failure.borrow().is_some();
             if !has_failed && let Err(fault) = write_all(connection, entries.values()) {

@@ -2,10 +2,11 @@
 
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use client::Client;
 use client::strategy::Outbox;
+use seams::sync::Mutex;
 use tokio::sync::{Notify, watch};
 
 use super::attempt::Executor;

@@ -12,9 +12,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::terms::{amount_search_key, asset_search_key, normalise_for_search, party_search_key};
-use super::{
-    PastProblem, ResultOwner, Results, audience_of, first_id_at, from_json_column, is_visible_to, lock, to_json,
-};
+use super::{PastProblem, ResultOwner, Results, audience_of, first_id_at, from_json_column, is_visible_to, to_json};
 use crate::base::error::EngineError;
 use crate::base::sqlite::sql_integer;
 use crate::model::instruction::Instruction;
@@ -197,7 +195,7 @@ impl Results {
             line: file_line.map(|(_, line)| line),
             dismissed_by: None,
         };
-        let mut unwritten = lock(&self.unwritten_failures);
+        let mut unwritten = self.unwritten_failures.lock();
         if unwritten.len() >= UNWRITTEN_MAX {
             return;
         }
@@ -211,7 +209,7 @@ impl Results {
         if unwritten.len() == 1 {
             let (unwritten, oldest) = (std::sync::Arc::clone(&self.unwritten_failures), self.oldest_id());
             drop(self.run(move |connection| {
-                let all = std::mem::take(&mut *lock(&unwritten));
+                let all = std::mem::take(&mut *unwritten.lock());
                 all.into_iter().try_for_each(|failure| insert(connection, failure))?;
                 prune(connection, oldest)
             }));

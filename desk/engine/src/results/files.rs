@@ -13,7 +13,7 @@ use utoipa::ToSchema;
 
 use super::failures::{FailureFilter, FailureState};
 use super::terms::normalise_for_search;
-use super::{PastProblem, Results, audience_of, first_id_at, from_json_column, is_visible_to, lock};
+use super::{PastProblem, Results, audience_of, first_id_at, from_json_column, is_visible_to};
 use crate::base::sqlite::sql_integer;
 use crate::files::LineReport;
 use crate::model::visibility::Visibility;
@@ -288,7 +288,7 @@ impl Results {
              WHERE id >= ?1 AND id < ?2 AND (?3 = '' OR instr(name, ?3)) {attention} ORDER BY id DESC"
         );
         // Copy the set before reading, because a file is stored as done before it leaves the set.
-        let running = lock(&self.running_files).clone();
+        let running = self.running_files.lock().clone();
         let read = move |connection: &Connection| {
             let mut statement = connection.prepare_cached(&query)?;
             let (mut rows, mut found) = (statement.query(params![bounds[0], bounds[1], name, bounds[2]])?, Vec::new());
@@ -307,7 +307,7 @@ impl Results {
         };
         let mut files = Vec::new();
         for (id, mut file, has_failures, is_unfinished) in self.run(read).await? {
-            if file.state == FileState::Running && !running.contains(&id) && !lock(&self.running_files).contains(&id) {
+            if file.state == FileState::Running && !running.contains(&id) && !self.running_files.lock().contains(&id) {
                 file.state = FileState::Interrupted;
             }
             file.needs_attention = is_unfinished && file.state != FileState::Running;

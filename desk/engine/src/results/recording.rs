@@ -13,7 +13,7 @@ use rusqlite::{Connection, params};
 use super::failures::FailedWork;
 use super::files::{FileState, FileSummary, LineResult, prune, remove};
 use super::terms::normalise_for_search;
-use super::{PastProblem, ResultOwner, Results, audience_of, lock, to_json};
+use super::{PastProblem, ResultOwner, Results, audience_of, to_json};
 use crate::base::sqlite::sql_integer;
 use crate::files::{FileFault, FileRun, LineReport};
 use crate::model::record::time_text;
@@ -74,7 +74,7 @@ impl Results {
                 answer_type: Some(media_type.clone()),
                 ..self.summary(&origin, FileState::Running)
             };
-            lock(&self.running_files).insert(origin.id);
+            self.running_files.lock().insert(origin.id);
             drop(self.add_file(&origin, &summary));
             let (results, batch) = (Arc::clone(self), plan.batch);
             Recorder { results, origin, summary, batch, lines: Vec::new(), response: Vec::new(), parts: 0, bytes: 0 }
@@ -141,7 +141,7 @@ impl Results {
         let (id, audience, sender) =
             (sql_integer(origin.id), audience_of(&origin.owner.visibility), origin.owner.name.clone());
         let (name, content) = (origin.name.as_deref().map(normalise_for_search), to_json(summary));
-        let (oldest, running) = (self.oldest_id(), lock(&self.running_files).clone());
+        let (oldest, running) = (self.oldest_id(), self.running_files.lock().clone());
         self.run(move |connection| {
             remove(connection, id)?;
             connection.execute(
@@ -201,7 +201,7 @@ impl Recorder {
         self.summary.is_cut |= self.bytes > FILE_BYTES_MAX;
         let (id, number, is_truncated) = (sql_integer(self.origin.id), self.parts, self.summary.is_cut);
         let (is_done, content) = (self.summary.state == FileState::Done, to_json(&self.summary));
-        let (oldest, running) = (self.results.oldest_id(), lock(&self.results.running_files).clone());
+        let (oldest, running) = (self.results.oldest_id(), self.results.running_files.lock().clone());
         self.parts += 1;
         self.results.run(move |connection: &Connection| {
             let bytes = if is_truncated { 0 } else { i64::try_from(text.len() + response.len()).unwrap_or(i64::MAX) };
@@ -223,6 +223,6 @@ impl Drop for Recorder {
             self.summary.state = FileState::Interrupted;
             drop(self.write());
         }
-        lock(&self.results.running_files).remove(&self.origin.id);
+        self.results.running_files.lock().remove(&self.origin.id);
     }
 }

@@ -8,7 +8,7 @@ mod key;
 mod pruned;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Client, Context, TransactionBuilder};
@@ -17,6 +17,7 @@ use key::MarkerKey;
 use ledger::{NoteId, Party};
 use proto::{Problem, ProblemKind};
 use pruned::MarkerSearch;
+use seams::sync::Mutex;
 use tokio::sync::{Notify, OnceCell};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -86,7 +87,7 @@ impl ControlLog {
     /// Waits until the journal has every stop that any desk has acknowledged.
     pub(crate) async fn catch_up(&self) -> Result<(), Problem> {
         self.lease_used.notify_one();
-        let has_lease = self.current_at().is_some_and(|at| at.elapsed() < LEASE);
+        let has_lease = self.current_at.lock().is_some_and(|at| at.elapsed() < LEASE);
         if has_lease || is_injected(InjectedBug::CatchUpSkipped) { Ok(()) } else { Box::pin(self.renew_lease()).await }
     }
 
@@ -94,7 +95,7 @@ impl ControlLog {
     pub(crate) async fn renew_lease(&self) -> Result<(), Problem> {
         let started_at = Instant::now();
         self.follower.until_current().await?;
-        let mut current_at = self.current_at();
+        let mut current_at = self.current_at.lock();
         *current_at = current_at.max(Some(started_at));
         Ok(())
     }
@@ -199,17 +200,13 @@ impl ControlLog {
     }
 
     async fn key(&self, party: Party) -> Result<MarkerKey, Problem> {
-        let cell = Arc::clone(self.keys.lock().unwrap_or_else(PoisonError::into_inner).entry(party).or_default());
+        let cell = Arc::clone(self.keys.lock().entry(party).or_default());
         let find = || Box::pin(async { self.names.marker_secret(&party).await.map(MarkerKey) });
         cell.get_or_try_init(find).await.copied()
     }
 
     pub(crate) fn names(&self) -> &Names {
         &self.names
-    }
-
-    fn current_at(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.current_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

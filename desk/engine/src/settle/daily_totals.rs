@@ -7,11 +7,12 @@
 //! point at which the delivery finished.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::{AssetType, Leg, LogTime, NoteId, Party, TermsId};
 use proto::Problem;
+use seams::sync::Mutex;
 
 use super::settings::DayRules;
 use crate::base::shared_read::SharedRead;
@@ -82,7 +83,7 @@ impl DailyTotals {
     /// the delivery's business date then exceeds the threshold.
     pub(crate) fn reserve(&self, rules: &DayRules, Delivery { reference, leg, date }: Delivery) -> bool {
         let (account, units, mut totals) =
-            ((leg.payer, leg.asset), leg.quantity.min(QUANTITY_MAX).minor_units(), self.lock());
+            ((leg.payer, leg.asset), leg.quantity.min(QUANTITY_MAX).minor_units(), self.totals.lock());
         reference.iter().for_each(|reference| totals.remove(reference));
         let Some(threshold) = rules.daily_approval_above.get(&leg.asset) else { return false };
         let day = self.calendar.first_business_day(date);
@@ -103,7 +104,7 @@ impl DailyTotals {
 
     /// Releases a reservation. If the delivery's outcome is unknown, the amount still counts for the rest of the day.
     pub(crate) fn release(&self, reference: NoteId, is_outcome_unknown: bool) {
-        let totals = &mut *self.lock();
+        let totals = &mut *self.totals.lock();
         if totals.reserved.contains_key(&reference) {
             totals.released.insert(reference, (!is_outcome_unknown).then_some(totals.refresh_count));
         }
@@ -113,14 +114,14 @@ impl DailyTotals {
         // If the ledger is unreachable, use its last known date.
         drop(self.calendar.refresh().await);
         let since = Some(self.calendar.zone().start_of(self.calendar.today()));
-        let refresh = self.lock().begin_refresh(since);
+        let refresh = self.totals.lock().begin_refresh(since);
         loop {
-            let (filter, after) = (SettlementFilter { since, ..SettlementFilter::default() }, self.lock().after);
+            let (filter, after) = (SettlementFilter { since, ..SettlementFilter::default() }, self.totals.lock().after);
             let page = self
                 .journal
                 .search(JournalSearch { filter, after, all_events: true, limit: EVENTS_PER_PAGE, newest_first: false })
                 .await?;
-            let mut totals = self.lock();
+            let mut totals = self.totals.lock();
             page.records.iter().for_each(|record| totals.add_record(record));
             totals.after = page.end.or(after);
             if !page.has_more {
@@ -131,10 +132,6 @@ impl DailyTotals {
                 return Ok(());
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Totals> {
-        self.totals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

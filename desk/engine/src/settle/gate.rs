@@ -6,11 +6,12 @@ mod unapproved;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::{NoteId, Party, SettlementReference};
 use proto::Problem;
+use seams::sync::Mutex;
 use tokio::sync::Notify;
 use unapproved::UnapprovedCaller;
 
@@ -152,11 +153,11 @@ impl SettlementGate {
     }
 
     pub(crate) fn rules(&self) -> Arc<DayRules> {
-        Arc::clone(&self.rules.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.rules.lock())
     }
 
     pub(crate) fn set_rules(&self, rules: DayRules) {
-        *self.rules.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(rules);
+        *self.rules.lock() = Arc::new(rules);
     }
 
     pub(crate) fn new_revision(&self) -> u64 {
@@ -164,7 +165,7 @@ impl SettlementGate {
     }
 
     pub(crate) fn references(&self) -> MutexGuard<'_, GateReferences> {
-        self.references.lock().unwrap_or_else(PoisonError::into_inner)
+        self.references.lock()
     }
 
     /// Wraps the caller so that deliveries that need approval are refused. Deliveries under the references in `used`

@@ -9,10 +9,11 @@
 //! 2. A proposal never waits for its acceptance, because the acceptance waits for the proposal.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, MutexGuard, OnceLock, Weak};
 
 use client::plain_text;
 use ledger::{Party, TermsId};
+use seams::sync::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::model::caller::Caller;
@@ -120,7 +121,7 @@ impl InstructionOrder {
     }
 
     fn lock(&self) -> MutexGuard<'_, LastTickets> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use client::strategy::{
     AssetScope, JointSwaps, OpenFault, Outbox, Strategy, StrategyConfig, StrategyOptions, StrategyOwner, Swapper,
@@ -12,6 +12,7 @@ use client::strategy::{
 use client::{AddressBook, Client, Signer, Submitter, SubmitterOptions};
 use ledger::{AssetType, Party};
 use proto::{Problem, ProblemKind};
+use seams::sync::Mutex;
 use tokio::sync::OnceCell;
 
 use crate::base::error::DeskFault;
@@ -91,9 +92,7 @@ impl Strategies {
         if configured.any(|other| other != first) {
             return Err(Unsettled::Unsupported("support assets with different strategies in one settlement"));
         }
-        let cell = Arc::clone(
-            self.opened.lock().unwrap_or_else(PoisonError::into_inner).entry((signer.party(), first)).or_default(),
-        );
+        let cell = Arc::clone(self.opened.lock().entry((signer.party(), first)).or_default());
         cell.get_or_try_init(|| Box::pin(self.open(Arc::clone(signer), first)))
             .await
             .cloned()
@@ -118,7 +117,7 @@ impl Strategies {
         signers: &[Arc<dyn Signer>; 2],
         assets: [AssetType; 2],
     ) -> Result<JointSwaps, Unsettled> {
-        let pairs = || self.pairs.lock().unwrap_or_else(PoisonError::into_inner);
+        let pairs = || self.pairs.lock();
         let mut key = [0, 1].map(|side| (signers[side].party(), self.configured_asset(assets[side])));
         key.sort();
         if let Some(cached) = pairs().get(&key) {

@@ -1,7 +1,7 @@
 //! Runs one scenario: generates its requests, and records their outcomes and the strategies' own counters.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use client::strategy::{Metrics, Request, StrategyConfig, Unsettled};
@@ -10,6 +10,7 @@ use futures::future::join_all;
 use futures::stream::{self, FuturesUnordered};
 use hdrhistogram::Histogram;
 use ledger::{AssetType, Quantity, TransactionId};
+use seams::sync::Mutex;
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
@@ -306,7 +307,7 @@ async fn run_burst(
     count: usize,
 ) -> Result<(RawMeasurements, Instant, Instant), ScenarioFault> {
     let quantities: Vec<i128> = {
-        let mut sizes = sizes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sizes = sizes.lock();
         (0..count).map(|_| sizes.draw()).collect()
     };
     let seller = |number: usize| &participants.sellers[number % participants.sellers.len()];
@@ -393,7 +394,7 @@ async fn run_open_loop(
 }
 
 fn draw_size(sizes: &Mutex<SizeGenerator>) -> i128 {
-    sizes.lock().unwrap_or_else(PoisonError::into_inner).draw()
+    sizes.lock().draw()
 }
 
 /// Proposes and settles one trade. Latency is measured from `started_at`, the actual or scheduled start time.
@@ -416,7 +417,7 @@ async fn settle_one(
             Err(fault)
         }
     };
-    let mut tally = tally.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut tally = tally.lock();
     match outcome {
         Ok(settled) => tally.record_settlement(settled.transaction, started_at, requested_at),
         Err(fault) => tally.record_failure(&fault),
@@ -448,7 +449,7 @@ async fn await_load<T>(
         }
     }
     let empty = OutcomeTally::new(None, false);
-    let tally = std::mem::replace(&mut *tally.lock().unwrap_or_else(PoisonError::into_inner), empty);
+    let tally = std::mem::replace(&mut *tally.lock(), empty);
     RawMeasurements { tally, unspent_positions, initial_metrics: initial_metrics.unwrap_or_default() }
 }
 

@@ -1,11 +1,11 @@
 //! Reproduces the predictions of the slow-ledger cost model on an in-process ledger that follows it, in simulated time.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use bench::audit::{ExpectedState, audit};
 use client::strategy::CostModel;
 use client::testkit::LocalLedger;
+use seams::sync::Mutex;
 use seriatim_lab::strategies::calibrated::{CalibratedPart, run_command_strategy, run_part};
 use seriatim_lab::strategies::native::{LATENCY_RUNS, NativeBenchmark, NativeObserver, NativeOptions};
 use seriatim_lab::strategies::report::StrategiesReport;
@@ -112,7 +112,7 @@ struct ProgressRecorder(Mutex<(usize, usize)>);
 
 impl NativeObserver for ProgressRecorder {
     fn on_run_started(&self, _name: &str, number: usize, total_runs: usize) {
-        *self.0.lock().unwrap() = (number, total_runs);
+        *self.0.lock() = (number, total_runs);
     }
 }
 
@@ -144,7 +144,7 @@ async fn native_mode_measures_every_strategy_and_passes_the_audit() {
         }
         native.report_latency(&best);
     }
-    let (number, total_runs) = *progress.0.lock().unwrap();
+    let (number, total_runs) = *progress.0.lock();
     assert_eq!((number, total_runs), (report.runs.len(), report.runs.len()));
     for text in texts {
         assert!(report.rows.iter().any(|row| row.strategy == text), "{text}");

@@ -1,7 +1,7 @@
 //! Decodes batches for subscribers, and indexes them by party. The newest batches are decoded once for all subscribers.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use futures::{Stream, StreamExt, stream};
 use ledger::books::{ChangeEvent, derive_change_events};
@@ -9,6 +9,7 @@ use ledger::view::LiveOutput;
 use ledger::{OutputId, Party};
 use proto::Problem;
 use seams::offload;
+use seams::sync::Mutex;
 use state::{BatchRecord, BatchUpdate, StateFault};
 use tokio::sync::OnceCell;
 
@@ -99,7 +100,7 @@ impl RecentUpdates {
     }
 
     fn batches(&self) -> MutexGuard<'_, BTreeMap<u64, BatchCell>> {
-        self.batches.lock().unwrap_or_else(PoisonError::into_inner)
+        self.batches.lock()
     }
 }
 

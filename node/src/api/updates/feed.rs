@@ -5,12 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, MutexGuard, Weak};
 use std::time::Duration;
 
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::{Head, Party};
 use proto::Problem;
+use seams::sync::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
@@ -82,7 +83,7 @@ impl Subscribers {
 
 impl Feed {
     fn subscribers(&self) -> MutexGuard<'_, Subscribers> {
-        self.subscribers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.subscribers.lock()
     }
 }
 
@@ -161,7 +162,7 @@ impl Api {
 
     /// Starts the feed if it is not running.
     fn feed(&self) -> Result<Arc<Feed>, Problem> {
-        let mut shared = self.0.feed.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = self.0.feed.0.lock();
         if let Some(feed) = shared.upgrade().filter(|feed| feed.indexed_head.has_changed().is_ok()) {
             return Ok(feed);
         }

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use seams::sync::Mutex;
 use storage::{LogBatch, LogEngine, LogMetrics, LogOp, MetaKey, StorageFault};
 use tokio::sync::{mpsc, oneshot};
 
@@ -26,11 +27,11 @@ struct MemoryLogContent {
 impl LogDisk {
     /// Makes every further sync fail.
     pub fn fail_syncs(&self) {
-        self.0.lock().unwrap().syncs_fail = true;
+        self.0.lock().syncs_fail = true;
     }
 
     pub fn bytes(&self) -> usize {
-        self.0.lock().unwrap().entries.values().map(Bytes::len).sum()
+        self.0.lock().entries.values().map(Bytes::len).sum()
     }
 }
 
@@ -76,7 +77,7 @@ impl MemoryLog {
                 }
                 tokio::time::sleep(sync_duration).await;
                 for (batch, done) in group {
-                    let written = writer_disk.0.lock().unwrap().write(batch);
+                    let written = writer_disk.0.lock().write(batch);
                     drop(done.send(written));
                 }
             }
@@ -93,7 +94,7 @@ impl LogEngine for MemoryLog {
     }
 
     fn read(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<(u64, Bytes)>, StorageFault> {
-        let content = self.disk.0.lock().unwrap();
+        let content = self.disk.0.lock();
         let mut found = Vec::new();
         let mut bytes = 0;
         for (index, record) in content.entries.range(range) {
@@ -107,12 +108,12 @@ impl LogEngine for MemoryLog {
     }
 
     fn bounds(&self) -> Result<Option<(u64, u64)>, StorageFault> {
-        let content = self.disk.0.lock().unwrap();
+        let content = self.disk.0.lock();
         Ok(content.entries.keys().next().copied().zip(content.entries.keys().next_back().copied()))
     }
 
     fn meta(&self, key: MetaKey) -> Result<Option<Bytes>, StorageFault> {
-        Ok(self.disk.0.lock().unwrap().meta.get(&key).cloned())
+        Ok(self.disk.0.lock().meta.get(&key).cloned())
     }
 
     fn bytes_on_disk(&self) -> Result<u64, StorageFault> {

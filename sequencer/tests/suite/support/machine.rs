@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use seams::sync::Mutex;
 use sequencer::{Applied, CommittedEntry, EntryId, EntryKind, Machine, MachineFault};
 use storage::{FileEntry, Manifest, SnapshotSink, SnapshotSource, StorageFault};
 
@@ -47,7 +48,7 @@ pub enum FailingOperation {
 
 impl ToyMachine {
     pub fn open(disk: &MachineDisk) -> Arc<Self> {
-        let saved = disk.0.lock().unwrap().clone();
+        let saved = disk.0.lock().clone();
         let content = saved.map(|snapshot| snapshot.content()).unwrap_or_default();
         Arc::new(ToyMachine {
             disk: disk.clone(),
@@ -60,43 +61,43 @@ impl ToyMachine {
     }
 
     pub fn content(&self) -> ToyContent {
-        self.content.lock().unwrap().clone()
+        self.content.lock().clone()
     }
 
     /// Sets the state machine's applied position, and persists it in a snapshot.
     pub fn set_applied(&self, applied: Applied) {
-        self.content.lock().unwrap().applied = Some(applied);
+        self.content.lock().applied = Some(applied);
         self.snapshot().unwrap();
     }
 
     pub fn break_disk(&self, failing_operation: FailingOperation) {
-        *self.failing_operation.lock().unwrap() = failing_operation;
+        *self.failing_operation.lock() = failing_operation;
     }
 
     /// Makes every later snapshot take `duration`. Requires the [`ThreadPerJob`](super::threads::ThreadPerJob) compute
     /// pool.
     pub fn set_snapshot_duration(&self, duration: Duration) {
-        *self.snapshot_duration.lock().unwrap() = duration;
+        *self.snapshot_duration.lock() = duration;
     }
 
     /// Number of snapshots begun since the last restart.
     pub fn snapshot_count(&self) -> u64 {
-        *self.snapshot_count.lock().unwrap()
+        *self.snapshot_count.lock()
     }
 
     /// Number of snapshots of other nodes installed since the last restart.
     pub fn restore_count(&self) -> u64 {
-        *self.restore_count.lock().unwrap()
+        *self.restore_count.lock()
     }
 }
 
 impl Machine for ToyMachine {
     fn applied(&self) -> Result<Option<Applied>, MachineFault> {
-        Ok(self.content.lock().unwrap().applied.clone())
+        Ok(self.content.lock().applied.clone())
     }
 
     fn apply(&self, entries: Vec<CommittedEntry>) -> Result<Vec<Bytes>, MachineFault> {
-        let mut content = self.content.lock().unwrap();
+        let mut content = self.content.lock();
         let mut responses = Vec::new();
         for entry in entries {
             let last = content.applied.as_ref().map(|applied| applied.last);
@@ -119,28 +120,28 @@ impl Machine for ToyMachine {
     }
 
     fn durable_index(&self) -> Option<u64> {
-        let saved = self.disk.0.lock().unwrap();
+        let saved = self.disk.0.lock();
         saved.as_ref().and_then(|snapshot| snapshot.content().applied).map(|applied| applied.last.index)
     }
 
     fn snapshot(&self) -> Result<Arc<dyn SnapshotSource>, MachineFault> {
         let snapshot = Arc::new(ToySnapshot::from_content(&self.content()));
-        *self.snapshot_count.lock().unwrap() += 1;
-        let duration = *self.snapshot_duration.lock().unwrap();
+        *self.snapshot_count.lock() += 1;
+        let duration = *self.snapshot_duration.lock();
         if !duration.is_zero() {
             pause(duration);
         }
-        *self.disk.0.lock().unwrap() = Some(Arc::clone(&snapshot));
+        *self.disk.0.lock() = Some(Arc::clone(&snapshot));
         Ok(snapshot)
     }
 
     fn newest_snapshot(&self) -> Result<Option<Arc<dyn SnapshotSource>>, MachineFault> {
-        let saved = self.disk.0.lock().unwrap().clone();
+        let saved = self.disk.0.lock().clone();
         Ok(saved.map(|snapshot| -> Arc<dyn SnapshotSource> { snapshot }))
     }
 
     fn begin_restore(&self, manifest: Manifest) -> Result<Box<dyn SnapshotSink>, MachineFault> {
-        let failing_operation = *self.failing_operation.lock().unwrap();
+        let failing_operation = *self.failing_operation.lock();
         if failing_operation == FailingOperation::BeginRestore {
             return Err(StorageFault::Stopped.into());
         }
@@ -150,9 +151,9 @@ impl Machine for ToyMachine {
 
     fn finish_restore(&self, sink: Box<dyn SnapshotSink>) -> Result<Applied, MachineFault> {
         sink.finish()?;
-        let saved = self.disk.0.lock().unwrap().clone().unwrap();
-        *self.content.lock().unwrap() = saved.content();
-        *self.restore_count.lock().unwrap() += 1;
+        let saved = self.disk.0.lock().clone().unwrap();
+        *self.content.lock() = saved.content();
+        *self.restore_count.lock() += 1;
         Ok(saved.content().applied.unwrap())
     }
 }
@@ -239,7 +240,7 @@ impl SnapshotSink for ToySink {
     fn finish(self: Box<Self>) -> Result<(), StorageFault> {
         assert_eq!(manifest(self.manifest.label().clone(), &self.files), self.manifest);
         let snapshot = ToySnapshot { manifest: self.manifest, files: self.files };
-        *self.disk.0.lock().unwrap() = Some(Arc::new(snapshot));
+        *self.disk.0.lock() = Some(Arc::new(snapshot));
         Ok(())
     }
 }

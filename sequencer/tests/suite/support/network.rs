@@ -1,12 +1,13 @@
 //! A network in memory, with a latency of one millisecond each way and links that can be cut.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use seams::sync::Mutex;
 use seams::{Address, CallError, Duplex, Method, Service, TaskGroup, Transport, Wire, duplex};
 use sequencer::Sequencer;
 use tokio::time::{sleep, timeout};
@@ -32,45 +33,45 @@ struct NetworkState {
 
 impl ToyNetwork {
     pub fn join(&self, address: Address, group: TaskGroup, node: Sequencer) {
-        self.state.lock().unwrap().nodes.insert(address, (group, node));
+        self.state.lock().nodes.insert(address, (group, node));
     }
 
     pub fn leave(&self, address: &Address) {
-        self.state.lock().unwrap().nodes.remove(address);
+        self.state.lock().nodes.remove(address);
     }
 
     pub fn cut(&self, from: &Address, to: &Address) {
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         state.cut_links.insert((from.clone(), to.clone()));
         state.cut_links.insert((to.clone(), from.clone()));
     }
 
     /// Delays the stream messages that node `from` sends. A delayed message arrives even if the link is cut meanwhile.
     pub fn delay(&self, from: Address, by: Duration) {
-        self.state.lock().unwrap().delays.insert(from, by);
+        self.state.lock().delays.insert(from, by);
     }
 
     /// Number of messages in all streams.
     pub fn stream_message_count(&self) -> u64 {
-        self.state.lock().unwrap().stream_message_count
+        self.state.lock().stream_message_count
     }
 
     pub fn heal(&self) {
-        self.state.lock().unwrap().cut_links.clear();
+        self.state.lock().cut_links.clear();
     }
 
     /// Number of calls of a method.
     pub fn call_count(&self, method: Method) -> u64 {
-        self.state.lock().unwrap().calls.get(&method).copied().unwrap_or(0)
+        self.state.lock().calls.get(&method).copied().unwrap_or(0)
     }
 
     fn connected(&self, from: &Address, to: &Address) -> bool {
-        let state = self.state.lock().unwrap();
+        let state = self.state.lock();
         state.nodes.contains_key(to) && !state.cut_links.contains(&(from.clone(), to.clone()))
     }
 
     fn node(&self, to: &Address) -> Option<(TaskGroup, Sequencer)> {
-        self.state.lock().unwrap().nodes.get(to).cloned()
+        self.state.lock().nodes.get(to).cloned()
     }
 }
 
@@ -91,7 +92,7 @@ impl ToyTransport {
     }
 
     async fn deliver(&self, to: &Address, method: Method, body: Bytes) -> Result<Bytes, CallError> {
-        *self.network.state.lock().unwrap().calls.entry(method).or_default() += 1;
+        *self.network.state.lock().calls.entry(method).or_default() += 1;
         let Some((group, node)) = self.network.node(to) else {
             return Err(CallError::Unreachable("nobody listens".to_owned()));
         };
@@ -116,7 +117,7 @@ impl ToyTransport {
                 return;
             }
             let delay = {
-                let mut state = self.network.state.lock().unwrap();
+                let mut state = self.network.state.lock();
                 state.stream_message_count += 1;
                 state.delays.get(&from).copied()
             };

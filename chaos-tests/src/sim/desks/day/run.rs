@@ -1,6 +1,6 @@
 //! Runs one seed of a settlement day, from beginning to end.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use desk_engine::{CashTolerance, DaySettings};
@@ -8,6 +8,7 @@ use futures::future::join_all;
 use ledger::entry::KEEP_HISTORY_MS_MIN;
 use ledger::protocol::Protocol;
 use ledger::{AssetDescription, LogTime};
+use seams::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::model::DayModel;

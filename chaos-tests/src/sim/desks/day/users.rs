@@ -1,6 +1,6 @@
 //! Simulated desk users, which call the desks and report each request and response to the model.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use client::{Account, Outcome};
@@ -9,12 +9,13 @@ use desk_engine::{
 };
 use ledger::{Leg, Party, Quantity, TransactionId};
 use proto::{Problem, ProblemKind};
+use seams::sync::Mutex;
 use tokio::time::sleep;
 
 use super::model::DayModel;
 use super::requests::{Amount, DayStep, IN_HOUSE_TRADERS, InstructionSpec, reference};
 use crate::check::Property;
-use crate::rng::{SeededRng, lock};
+use crate::rng::SeededRng;
 use crate::sim::desks::hosts::DeskHost;
 use crate::sim::desks::orders::{Trader, asset};
 use crate::sim::world::{Simulation, TraceEvent};
@@ -87,7 +88,7 @@ pub(super) struct DeskUsers {
 impl DeskUsers {
     /// Locks the model and updates it with the ledger's new batches.
     pub(super) fn model(&self) -> MutexGuard<'_, DayModel> {
-        let mut model = lock(&self.model);
+        let mut model = self.model.lock();
         model.read_ledger();
         model
     }

@@ -1,16 +1,15 @@
 //! Simulated snapshots. Each is one file: the rows in borsh, and a trailer of fixed length that describes their corruption.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use borsh::BorshDeserialize;
 use bytes::Bytes;
+use seams::sync::Mutex;
 use storage::{FileEntry, Manifest, SnapshotSink, SnapshotSource, StorageFault, Table};
 
 use super::{KvMedium, KvRows, lock_if_alive};
 use crate::check::Property;
-use crate::rng::lock;
 use crate::sim::bugs::EnvironmentBug;
 use crate::sim::disk::Corruption;
 
@@ -58,12 +57,12 @@ impl SimSnapshot {
     }
 
     pub(super) fn content(&self) -> Bytes {
-        lock(&self.content).clone()
+        self.content.lock().clone()
     }
 
     pub(super) fn corrupt(&self, corruption: &Corruption) {
         let changed = with_corruption(&self.content(), corruption);
-        *lock(&self.content) = changed;
+        *self.content.lock() = changed;
     }
 
     pub(super) fn corruption(&self) -> Option<Corruption> {

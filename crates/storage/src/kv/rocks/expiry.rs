@@ -3,12 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::ffi::CStr;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use rocksdb::compaction_filter::CompactionFilter;
 use rocksdb::compaction_filter_factory::{CompactionFilterContext, CompactionFilterFactory};
 use rocksdb::{BottommostLevelCompaction, CompactOptions, CompactionDecision, Options};
 use seams::priority::Priority;
+use seams::sync::RwLock;
 
 use super::{Generation, RocksKv, merges};
 use crate::pacing::{CompactionPace, PacedCompaction};
@@ -29,7 +30,7 @@ pub(crate) struct Expiries {
 impl Expiries {
     /// Sets a table's row expiry, and returns the previous expiry.
     pub(crate) fn set(&self, table: Table, expiry: RowExpiry) -> Option<Arc<RowExpiry>> {
-        self.by_table.write().unwrap_or_else(PoisonError::into_inner).insert(table, Arc::new(expiry))
+        self.by_table.write().insert(table, Arc::new(expiry))
     }
 
     /// Installs a compaction filter that drops the table's expired rows and paces its compactions.
@@ -52,7 +53,7 @@ impl CompactionFilterFactory for ExpiryFilterFactory {
         if !context.is_manual_compaction {
             Priority::Background.apply_to_thread();
         }
-        let expiry = self.expiries.by_table.read().unwrap_or_else(PoisonError::into_inner).get(&self.table).cloned();
+        let expiry = self.expiries.by_table.read().get(&self.table).cloned();
         ExpiryFilter { expiry, paced: (!context.is_manual_compaction).then(|| self.expiries.pace.begin()) }
     }
 

@@ -8,7 +8,7 @@ use std::{
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     thread::sleep,
@@ -19,6 +19,7 @@ use blake3::Hash;
 use bytes::Bytes;
 use seams::priority::Priority;
 use seams::stages::Stage;
+use seams::sync::Mutex;
 
 use super::checksums::{FileDigest, InspectedDatabase, matches_recorded_checksum};
 use crate::{
@@ -95,11 +96,11 @@ impl Snapshots {
     }
 
     pub(super) fn newest(&self) -> Option<Arc<StoredSnapshot>> {
-        self.stored().last().filter(|newest| !newest.is_discarded()).cloned()
+        self.stored.lock().last().filter(|newest| !newest.is_discarded()).cloned()
     }
 
     pub(super) fn take_startup_fault(&self) -> Option<StorageFault> {
-        self.startup_fault.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.startup_fault.lock().take()
     }
 
     /// Makes a snapshot of the files that `fill` writes to the given directory, which `fill` has to create.
@@ -108,8 +109,8 @@ impl Snapshots {
         label: Bytes,
         fill: impl FnOnce(&Path) -> Result<(), StorageFault>,
     ) -> Result<Arc<StoredSnapshot>, StorageFault> {
-        let _creating = self.create_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        let previous = self.stored().last().cloned();
+        let _creating = self.create_lock.lock();
+        let previous = self.stored.lock().last().cloned();
         let number = previous.as_ref().map_or(1, |newest| newest.number.saturating_add(1));
         let path = self.path.join(number.to_string());
         let partial = self.path.join(format!("{number}{PARTIAL_SUFFIX}"));
@@ -127,17 +128,13 @@ impl Snapshots {
         directory::sync_all(&partial)?;
         directory::rename(&partial, &path)?;
         let created = Arc::new(StoredSnapshot::new(number, path, manifest, true));
-        let mut stored = self.stored();
+        let mut stored = self.stored.lock();
         stored.push(Arc::clone(&created));
         let surplus = stored.len().saturating_sub(SNAPSHOTS_RETAINED);
         for old in stored.drain(..surplus) {
             old.retired.store(true, Ordering::Release);
         }
         Ok(created)
-    }
-
-    fn stored(&self) -> MutexGuard<'_, Vec<Arc<StoredSnapshot>>> {
-        self.stored.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

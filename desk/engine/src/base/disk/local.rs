@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::SystemTime;
 
@@ -13,6 +13,7 @@ use client::AddressBook;
 use client::strategy::{Outbox, OutboxFault};
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, ffi};
+use seams::sync::Mutex;
 
 use super::{BlockingJob, DeskDisk, ScratchFile, SharedDatabase, Worker};
 use crate::base::disk::LOCK_TIMEOUT;

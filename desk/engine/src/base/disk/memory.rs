@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use client::AddressBook;
@@ -11,6 +11,7 @@ use client::strategy::{Outbox, OutboxDisk, OutboxFault};
 use rusqlite::Connection;
 use rusqlite::types::Value;
 use seams::Entropy;
+use seams::sync::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
@@ -36,10 +37,6 @@ enum MemoryFile {
     Database(SharedDatabase),
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl MemoryDisk {
     /// Creates a disk that randomly delays some jobs by a few milliseconds on the runtime's clock, so that other tasks
     /// interleave with them.
@@ -50,11 +47,11 @@ impl MemoryDisk {
 
     /// Returns a new disk with only this disk's durable contents, as after a power failure or a volume snapshot.
     pub fn durable_copy(&self) -> rusqlite::Result<Self> {
-        let mut files = lock(&self.unsynced_removals).clone();
-        files.extend(self.files().clone());
+        let mut files = self.unsynced_removals.lock().clone();
+        files.extend(self.files.lock().clone());
         for file in files.values_mut() {
             if let MemoryFile::Database(database) = file {
-                let copy = copy_database(&lock(database))?;
+                let copy = copy_database(&database.lock())?;
                 *database = Arc::new(Mutex::new(copy));
             }
         }
@@ -63,10 +60,6 @@ impl MemoryDisk {
             unsynced_removals: Arc::default(),
             delay_entropy: self.delay_entropy.clone(),
         })
-    }
-
-    fn files(&self) -> MutexGuard<'_, MemoryFiles> {
-        lock(&self.files)
     }
 
     /// How long the next job waits, if at all.
@@ -132,7 +125,7 @@ impl DeskDisk for MemoryDisk {
     }
 
     fn exists(&self, path: &Path) -> bool {
-        self.files().contains_key(path)
+        self.files.lock().contains_key(path)
     }
 
     /// Unsupported, because only the engine writes to this disk and so never has to reload a file.
@@ -141,8 +134,8 @@ impl DeskDisk for MemoryDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let file = self.files().remove(from).ok_or(io::ErrorKind::NotFound)?;
-        self.files().insert(to.to_owned(), file);
+        let file = self.files.lock().remove(from).ok_or(io::ErrorKind::NotFound)?;
+        self.files.lock().insert(to.to_owned(), file);
         Ok(())
     }
 
@@ -155,7 +148,7 @@ impl DeskDisk for MemoryDisk {
     }
 
     fn read_address_book(&self, path: &Path, mut base: AddressBook) -> io::Result<AddressBook> {
-        if let Some(MemoryFile::Book(book)) = self.files().get(path) {
+        if let Some(MemoryFile::Book(book)) = self.files.lock().get(path) {
             book.parties().try_for_each(|(name, party)| base.name_party(name, party)).map_err(io::Error::other)?;
             book.assets().try_for_each(|asset| base.name_asset(asset)).map_err(io::Error::other)?;
         }
@@ -163,7 +156,7 @@ impl DeskDisk for MemoryDisk {
     }
 
     fn write_address_book(&self, path: &Path, book: &AddressBook) -> io::Result<()> {
-        self.files().insert(path.to_owned(), MemoryFile::Book(book.clone()));
+        self.files.lock().insert(path.to_owned(), MemoryFile::Book(book.clone()));
         Ok(())
     }
 
@@ -172,11 +165,11 @@ impl DeskDisk for MemoryDisk {
     }
 
     fn open_database(&self, path: &Path) -> rusqlite::Result<SharedDatabase> {
-        if let Some(MemoryFile::Database(database)) = self.files().get(path) {
+        if let Some(MemoryFile::Database(database)) = self.files.lock().get(path) {
             return Ok(Arc::clone(database));
         }
         let database = Arc::new(Mutex::new(Connection::open_in_memory()?));
-        self.files().insert(path.to_owned(), MemoryFile::Database(Arc::clone(&database)));
+        self.files.lock().insert(path.to_owned(), MemoryFile::Database(Arc::clone(&database)));
         Ok(database)
     }
 
@@ -197,32 +190,32 @@ impl OutboxDisk for MemoryDisk {
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
-        Ok(self.files().keys().filter(|path| path.parent() == Some(directory)).cloned().collect())
+        Ok(self.files.lock().keys().filter(|path| path.parent() == Some(directory)).cloned().collect())
     }
 
     fn exists(&self, path: &Path) -> bool {
-        self.files().contains_key(path)
+        self.files.lock().contains_key(path)
     }
 
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        let Some(MemoryFile::Bytes(bytes)) = self.files().get(path).cloned() else {
+        let Some(MemoryFile::Bytes(bytes)) = self.files.lock().get(path).cloned() else {
             return Err(io::ErrorKind::NotFound.into());
         };
         Ok(bytes)
     }
 
     fn replace(&self, path: &Path, content: &[u8]) -> io::Result<()> {
-        self.files().insert(path.to_owned(), MemoryFile::Bytes(content.to_vec()));
+        self.files.lock().insert(path.to_owned(), MemoryFile::Bytes(content.to_vec()));
         Ok(())
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        lock(&self.unsynced_removals).extend(self.files().remove_entry(path));
+        self.unsynced_removals.lock().extend(self.files.lock().remove_entry(path));
         Ok(())
     }
 
     fn sync(&self, directory: &Path) -> io::Result<()> {
-        lock(&self.unsynced_removals).retain(|path, _| path.parent() != Some(directory));
+        self.unsynced_removals.lock().retain(|path, _| path.parent() != Some(directory));
         Ok(())
     }
 }
@@ -241,12 +234,12 @@ struct MemoryScratchFile(Mutex<Vec<u8>>);
 
 impl ScratchFile for MemoryScratchFile {
     fn append(&self, bytes: &[u8]) -> io::Result<()> {
-        lock(&self.0).extend(bytes);
+        self.0.lock().extend(bytes);
         Ok(())
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        let bytes = lock(&self.0);
+        let bytes = self.0.lock();
         io::Read::read(&mut bytes.get(usize::try_from(offset).unwrap_or(usize::MAX)..).unwrap_or_default(), buffer)
     }
 }

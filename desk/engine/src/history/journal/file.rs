@@ -1,7 +1,6 @@
 //! Creates, opens, migrates and sets aside the journal file, and explains how to recover from failures.
 
 use std::path::Path;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use ledger::LogTime;
@@ -59,7 +58,7 @@ fn create(disk: &dyn DeskDisk, path: &Path) -> Result<(), DeskFault> {
     let new = path.with_extension("new.sqlite");
     let fill = || {
         let database = disk.open_database(&new)?;
-        let connection = database.lock().unwrap_or_else(PoisonError::into_inner);
+        let connection = database.lock();
         if format_version(&connection)? == 0 {
             in_transaction(&connection, |connection| SCHEMA.migrate(connection, 0))?;
         }

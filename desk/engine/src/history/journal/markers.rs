@@ -1,10 +1,10 @@
 //! An in-memory index of the names of the journal's markers, so that a payment without markers needs no database query.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use ledger::{Party, SettlementEvent};
 use rusqlite::Connection;
+use seams::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::model::marker::{MARKER_PREFIX, NAME_BYTES};
@@ -41,35 +41,31 @@ impl MarkerIndex {
     }
 
     pub(crate) fn has_any(&self, party: &Party) -> bool {
-        self.lock().names.contains_key(party)
+        self.0.lock().names.contains_key(party)
     }
 
     pub(crate) fn contains(&self, party: &Party, name: &[u8; NAME_BYTES]) -> bool {
-        self.lock().names.get(party).is_some_and(|names| names.contains(name))
+        self.0.lock().names.get(party).is_some_and(|names| names.contains(name))
     }
 
     /// Returns a party's marker at `index`, in insertion order.
     pub(crate) fn nth(&self, party: &Party, index: usize) -> Option<[u8; NAME_BYTES]> {
-        self.lock().insertion_order.get(party)?.get(index).copied()
+        self.0.lock().insertion_order.get(party)?.get(index).copied()
     }
 
     /// Returns when the last marker was added. Every marker in the journal had committed by that time.
     pub(crate) fn last_added_at(&self) -> Instant {
-        self.lock().last_added_at
+        self.0.lock().last_added_at
     }
 
     fn insert(&self, party: Party, reference: &str) {
         let mut name = [0; NAME_BYTES];
         if reference.strip_prefix(MARKER_PREFIX).is_some_and(|digits| hex::decode_to_slice(digits, &mut name).is_ok()) {
-            let mut markers = self.lock();
+            let mut markers = self.0.lock();
             if markers.names.entry(party).or_default().insert(name) {
                 markers.insertion_order.entry(party).or_default().push(name);
             }
             markers.last_added_at = Instant::now();
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Markers> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -80,7 +80,7 @@ mod tests {
              INSERT INTO given VALUES ('INV-2\u{a0}', x'{party}', 1), ('A  B', x'{party}', 2), ('C', x'{party}', 3);
              INSERT INTO forgotten VALUES ('Mu\u{308}ller', x'{party}', x'{party}');"
         );
-        disk.open_database(path).unwrap().lock().unwrap().execute_batch(&old).unwrap();
+        disk.open_database(path).unwrap().lock().execute_batch(&old).unwrap();
         let journal = Journal::open(&disk, path, None).unwrap();
         journal.set_verified(true);
         for plain in ["INV-2", "A B", "C", "Müller"] {

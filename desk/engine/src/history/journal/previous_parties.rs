@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::PoisonError;
 
 use ledger::Party;
 use rusqlite::OptionalExtension;
@@ -16,7 +15,7 @@ pub(crate) fn read_previous_parties(disk: &dyn DeskDisk, path: &Path) -> rusqlit
         return Ok(BTreeSet::new());
     }
     let database = disk.open_database(path)?;
-    let connection = database.lock().unwrap_or_else(PoisonError::into_inner);
+    let connection = database.lock();
     let parties =
         connection.query_row("SELECT parties FROM followed WHERE parties IS NOT NULL", [], decode_first_column);
     Ok(parties.optional()?.unwrap_or_default())

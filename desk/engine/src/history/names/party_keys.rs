@@ -2,7 +2,7 @@
 //! are rotated.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, MutexGuard, OnceLock, Weak};
 
 use client::party_file::PartyFile;
 use client::{Client, KeySigner, PolicySigner, Prepared, Signer};
@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 use ledger::policy::{PolicyId, PublicKey, ReadCredential};
 use ledger::{Hash, Party, UnsignedPass};
 use proto::Problem;
+use seams::sync::Mutex;
 
 use super::Names;
 use crate::base::keys::KeyService;
@@ -82,7 +83,7 @@ impl PartyKeys {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, KeyState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Signs with the keys of this file from now on, except admin and recovery keys. Blocks on the key service.

@@ -4,11 +4,12 @@
 //! indexed by subject. The ledger cannot list references, so it is asked for a fixed range of numbers.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures::future::try_join_all;
 use ledger::{NoteId, Party};
 use proto::Problem;
+use seams::sync::Mutex;
 
 use super::{ControlLog, decrypt_marker};
 use crate::model::marker::marker_reference;
@@ -51,8 +52,8 @@ impl ControlLog {
         if gaps().all(|gap| gap.from.batch >= retained_from) {
             return Ok(None);
         }
-        let search = Arc::clone(self.searches.lock().unwrap_or_else(PoisonError::into_inner).entry(party).or_default());
-        let misses = || search.misses.lock().unwrap_or_else(PoisonError::into_inner);
+        let search = Arc::clone(self.searches.lock().entry(party).or_default());
+        let misses = || search.misses.lock();
         let gaps_end = gaps().map(|gap| gap.until.batch).max().unwrap_or_default();
         if gaps_end >= retained_from && !misses().contains(&(subject, missing, gaps_end)) {
             if let Some(number) = self.next_on_ledger(party, subject, missing).await? {

@@ -6,7 +6,6 @@ use std::io::Write as _;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -15,6 +14,7 @@ use chaos_tests::check::Property;
 use chaos_tests::sim::fault::SimFault;
 use chaos_tests::sim::stolen_keys::StolenKey;
 use chaos_tests::{SeedReport, SimulationOptions, history, simulate_with_history};
+use seams::sync::Mutex;
 use seriatim::cli::parsers;
 
 /// Run whole clusters in one thread, with simulated time, network and disks
@@ -219,7 +219,7 @@ pub(crate) fn run(arguments: &SimArguments) -> anyhow::Result<ExitCode> {
         availability_windows,
         write_error,
         ..
-    } = progress.into_inner().unwrap_or_else(PoisonError::into_inner);
+    } = progress.into_inner();
     let unchecked_note = if seeds_not_fully_checked > 0 {
         format!(", {seeds_not_fully_checked} could not be fully checked")
     } else {
@@ -257,10 +257,6 @@ fn open_for_append(file: &Path) -> anyhow::Result<File> {
 }
 
 impl SeedRunner<'_> {
-    fn progress(&self) -> MutexGuard<'_, SeedProgress> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Simulates seeds until none remain or the time limit is reached.
     fn run_worker(&self) {
         while let Some(seed) = self.next_seed() {
@@ -272,7 +268,7 @@ impl SeedRunner<'_> {
 
     /// Claims the next seed to simulate, if any. The first seed is simulated even if the time limit has passed.
     fn next_seed(&self) -> Option<u64> {
-        let mut progress = self.progress();
+        let mut progress = self.progress.lock();
         let is_out_of_time =
             self.arguments.time.is_some_and(|time| self.started_at.elapsed() >= time) && progress.seeds_started > 0;
         if is_out_of_time || progress.write_error.is_some() {
@@ -284,7 +280,7 @@ impl SeedRunner<'_> {
     }
 
     fn print_result(&self, report: &SeedReport, write_result: anyhow::Result<()>) {
-        let mut progress = self.progress();
+        let mut progress = self.progress.lock();
         if self.arguments.json {
             println!("{}", report.to_json());
         } else {
