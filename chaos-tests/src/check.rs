@@ -31,6 +31,7 @@ use ledger::batch::{BatchFault, BatchRecord};
 use ledger::entry::ConfigurationChange;
 use ledger::transaction::ReceivedTransaction;
 use ledger::{Head, Limits, OutcomeRecord};
+use seams::saturating;
 
 pub use registers_edn::to_registers_edn;
 
@@ -262,7 +263,7 @@ pub struct CheckResults {
 impl CheckResults {
     /// Adds `count` to the number of checks performed for a property.
     pub fn count_checks(&mut self, property: Property, count: usize) {
-        *self.check_counts.entry(property).or_default() += u64::try_from(count).unwrap_or(u64::MAX);
+        *self.check_counts.entry(property).or_default() += saturating::to_u64(count);
     }
 
     /// Records a violation.

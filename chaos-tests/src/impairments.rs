@@ -8,6 +8,7 @@ use std::fmt;
 use std::time::Duration;
 
 use node::network::TrafficClass;
+use seams::saturating;
 use sequencer::NodeId;
 
 use crate::rng::SeededRng;
@@ -86,7 +87,7 @@ impl FlowProperties {
     /// Returns how long it takes to send `bytes` at the flow's bandwidth.
     #[must_use]
     pub fn transmission_time(&self, bytes: usize) -> Duration {
-        let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
+        let bytes = saturating::to_u64(bytes);
         self.bytes_per_second.map_or(Duration::ZERO, |rate| Duration::from_secs(bytes) / rate)
     }
 

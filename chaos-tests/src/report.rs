@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use ledger::RecordedOutcome;
+use seams::saturating;
 use serde::{Deserialize, Serialize};
 
 use crate::check::CheckResults;
@@ -275,8 +276,8 @@ impl LiveReport {
                     label: property.label().to_owned(),
                     sentence: property.description().to_owned(),
                     checked,
-                    violations: count(violations.iter().filter(|found| !found.is_undecided).count()),
-                    undecided: count(violations.iter().filter(|found| found.is_undecided).count()),
+                    violations: saturating::to_u64(violations.iter().filter(|found| !found.is_undecided).count()),
+                    undecided: saturating::to_u64(violations.iter().filter(|found| found.is_undecided).count()),
                     reported: violations
                         .iter()
                         .take(LISTED_VIOLATIONS_MAX)
@@ -293,7 +294,7 @@ impl LiveReport {
         let mut outages: Vec<f64> = recoveries.iter().map(until).collect();
         outages.sort_by(f64::total_cmp);
         let mut totals = totals(operations);
-        totals.batches = count(batches);
+        totals.batches = saturating::to_u64(batches);
         Self {
             setting,
             seconds: tracks.iter().filter_map(|track| track.points.last()).map(|point| point.at).fold(end, f64::max),
@@ -378,10 +379,6 @@ fn began_without_overlap(fault: &FaultSpan, faults: &[FaultSpan]) -> bool {
     !faults.iter().any(|other| other != fault && other.begin <= fault.begin && fault.begin < other.end)
 }
 
-fn count(length: usize) -> u64 {
-    u64::try_from(length).unwrap_or(u64::MAX)
-}
-
 /// A transaction's outcome, as far as its client knows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ClientOutcome {
@@ -411,7 +408,7 @@ fn client_outcomes(operation: &Operation) -> impl Iterator<Item = ClientOutcome>
 }
 
 fn totals(operations: &[Operation]) -> Totals {
-    let mut totals = Totals { operations: count(operations.len()), ..Totals::default() };
+    let mut totals = Totals { operations: saturating::to_u64(operations.len()), ..Totals::default() };
     for operation in operations {
         totals.reads += u64::from(matches!(operation.call, ClientCall::Read { result: Some(_), .. }));
         for client_outcome in client_outcomes(operation) {
@@ -442,9 +439,9 @@ fn slices(operations: &[Operation]) -> Vec<TimeSlice> {
     let mut slices: Vec<TimeSlice> = Vec::new();
     for operation in operations.iter().filter(|operation| matches!(operation.call, ClientCall::Submission { .. })) {
         let Some(responded_at) = operation.responded_at else { continue };
-        let position = usize::try_from(responded_at.as_millis() / 500).unwrap_or(usize::MAX);
+        let position = saturating::to_usize(responded_at.as_millis() / 500);
         while slices.len() <= position {
-            let at = f64::from(u32::try_from(slices.len()).unwrap_or(u32::MAX)) * SLICE_SECONDS;
+            let at = f64::from(saturating::to_u32(slices.len())) * SLICE_SECONDS;
             slices.push(TimeSlice { at, ..TimeSlice::default() });
             latencies.push(Vec::new());
         }

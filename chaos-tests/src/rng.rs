@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore, SeedableRng};
+use seams::saturating;
 use seams::sync::Mutex;
 
 /// A seeded random number generator. Clones draw from the same sequence.
@@ -44,7 +45,7 @@ impl SeededRng {
     /// Returns a random duration in `range`, in whole milliseconds, which is the resolution of the runtime's timers.
     #[must_use]
     pub fn duration_between(&self, range: &RangeInclusive<Duration>) -> Duration {
-        let millis = |duration: &Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+        let millis = |duration: &Duration| saturating::millis(duration);
         Duration::from_millis(self.between(millis(range.start())..=millis(range.end())))
     }
 

@@ -64,7 +64,7 @@ pub use trade::Trade;
 const LOOKUPS_MAX: usize = 1_000;
 
 fn to_millis(time: std::time::Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+    seams::saturating::millis(time)
 }
 
 fn to_log_time(time: std::time::SystemTime) -> ledger::LogTime {

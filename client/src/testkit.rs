@@ -30,6 +30,7 @@ use ledger::check::LedgerIdentity;
 use ledger::signature::SigningKey;
 use ledger::{ClusterId, LogTime, Party, TransactionId};
 use seams::Clock;
+use seams::saturating;
 use seams::sync::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -54,7 +55,7 @@ pub struct ManualClock(AtomicU64);
 impl ManualClock {
     /// Moves the clock forward.
     pub fn advance(&self, time: std::time::Duration) {
-        let millis = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let millis = saturating::millis(time);
         self.0.fetch_add(millis, Ordering::SeqCst);
     }
 }
@@ -197,7 +198,7 @@ impl LocalLedger {
 
     /// Limits the validity period of transactions, as a real ledger with a short history retention does.
     pub fn limit_validity(&self, validity_max: std::time::Duration) {
-        self.inner.state().validity_ms_max = u64::try_from(validity_max.as_millis()).unwrap_or(u64::MAX);
+        self.inner.state().validity_ms_max = saturating::millis(validity_max);
     }
 
     /// Prunes all batches but the newest, with their outcomes, heads, proofs and references, as a real ledger does

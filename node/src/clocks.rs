@@ -20,6 +20,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::{Head, LogTime};
+use seams::saturating;
 use seams::sync::Mutex;
 use seams::{Address, BoxFuture, CallError, Clock, Duplex, Method, Transport};
 use sequencer::{NodeId, Status};
@@ -85,16 +86,12 @@ impl ClockSample {
     /// Estimates the sampled clock's current time. Uses monotonic elapsed time, because this node's wall clock may have
     /// been changed since the sample.
     fn now(&self) -> i64 {
-        to_signed(self.unix_millis).saturating_add(millis(self.received_at.elapsed()))
+        saturating::to_i64(self.unix_millis).saturating_add(millis(self.received_at.elapsed()))
     }
 }
 
-fn to_signed(unix_millis: u64) -> i64 {
-    i64::try_from(unix_millis).unwrap_or(i64::MAX)
-}
-
 fn millis(time: Duration) -> i64 {
-    i64::try_from(time.as_millis()).unwrap_or(i64::MAX)
+    saturating::to_i64(time.as_millis())
 }
 
 impl Clocks {
@@ -144,7 +141,7 @@ impl Clocks {
 
     /// How far this node's clock is ahead of the median, in milliseconds; negative if it is behind.
     pub fn ahead_ms(&self) -> i64 {
-        let local = to_signed(self.local_clock.unix_millis());
+        let local = saturating::to_i64(self.local_clock.unix_millis());
         let members = self.status.get().map(|status| Arc::clone(&status.borrow().members));
         let is_member = |node: NodeId| members.as_ref().is_none_or(|members| members.address(node).is_some());
         let others = self.peer_samples.lock();

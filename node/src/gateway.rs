@@ -29,6 +29,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ledger::{Head, Rejection, Sequence};
 use proto::convert::Decision;
+use seams::saturating;
 use seams::stages::Stage;
 use seams::traces::Span;
 use seams::{Compute, OpaqueArc, Transport};
@@ -392,7 +393,7 @@ impl Gateway {
     /// Rejects every transaction in an atomic group because one of them is too large.
     fn reject_too_large(&self, members: &[Bytes], bytes: usize) -> oneshot::Receiver<Vec<Decision>> {
         let bytes_max = self.0.dependencies.state.limits().transaction_bytes_max;
-        let count = |length: usize| u64::try_from(length).unwrap_or(u64::MAX);
+        let count = |length: usize| saturating::to_u64(length);
         let reason = Rejection::TooLarge { bytes: count(bytes), bytes_max: count(bytes_max) };
         let (reply, decisions) = oneshot::channel();
         members.iter().for_each(|member| self.0.dependencies.metrics.record_rejection(&reason, member));
@@ -408,11 +409,11 @@ impl Gateway {
         let bytes = queued_bytes.fetch_add(pending.bytes(), Ordering::AcqRel) + pending.bytes();
         if queued > options.queued_transactions_max || bytes > options.queued_bytes_max {
             self.release(count, pending.bytes());
-            counters.overloaded.fetch_add(u64::try_from(count).unwrap_or(u64::MAX), Ordering::Relaxed);
+            counters.overloaded.fetch_add(saturating::to_u64(count), Ordering::Relaxed);
             let retry_after = options.retry_after;
             return Err(Refusal::Overloaded { queued, queued_max: options.queued_transactions_max, retry_after });
         }
-        counters.admitted.fetch_add(u64::try_from(count).unwrap_or(u64::MAX), Ordering::Relaxed);
+        counters.admitted.fetch_add(saturating::to_u64(count), Ordering::Relaxed);
         Ok(())
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use ledger::Limits;
 use ledger::note::{ASSET_NAME_BYTES_MAX, DECIMALS_MAX, NOTES_MAX, REFERENCE_BYTES_MAX};
 use ledger::policy::SIGNATURES_MAX;
+use seams::saturating;
 use service::{connections, http};
 
 use crate::{api, grpc, message_limits};
@@ -116,7 +117,7 @@ pub fn request_limits() -> Vec<Limit> {
         },
         Limit {
             name: "calls_max",
-            value: Count(usize::try_from(grpc::STREAMS_MAX).unwrap_or(usize::MAX)),
+            value: Count(saturating::to_usize(grpc::STREAMS_MAX)),
             meaning: "Concurrent gRPC calls per connection",
         },
         Limit {

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::LengthLimitError;
 use proto::{Problem, ProblemKind};
+use seams::saturating;
 use tokio::time::{Sleep, sleep};
 use tonic::Status;
 
@@ -93,7 +94,7 @@ impl FramingState {
                 if let [_, length @ ..] = self.prefix.as_slice()
                     && let Ok(length) = <[u8; 4]>::try_from(length)
                 {
-                    self.missing_bytes = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
+                    self.missing_bytes = saturating::to_usize(u32::from_be_bytes(length));
                     self.prefix.clear();
                 }
             }

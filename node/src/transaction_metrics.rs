@@ -7,6 +7,7 @@ use ledger::rejection::CATALOGUE;
 use ledger::transaction::ReceivedTransaction;
 use ledger::{Contract, Intent, OutcomeRecord, Rejection};
 use seams::meters::{Counter, Durations};
+use seams::saturating;
 
 /// The time that transactions spend in each processing stage.
 #[derive(Debug, Default)]
@@ -187,7 +188,7 @@ impl TransactionMetrics {
 
     /// Counts an applied bundle with these new transactions.
     pub(crate) fn record_applied_bundle(&self, records: &[OutcomeRecord]) {
-        let count = |length: usize| u64::try_from(length).unwrap_or(u64::MAX);
+        let count = |length: usize| saturating::to_u64(length);
         let committed = records.iter().filter(|record| record.outcome.is_committed()).count();
         self.ordered.committed.add(count(committed));
         self.ordered.rejected.add(count(records.len() - committed));

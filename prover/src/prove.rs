@@ -15,6 +15,7 @@ use checker::attestation::{Findings, ProofStatistics, Versions};
 use checker::{Attestation, CHECKER_VERSION, Chunk, Finding, Replay, Statement, Verdict};
 use ledger::Hash;
 use ledger::signature::SigningKey;
+use seams::saturating;
 
 use self::explain::explain;
 use crate::abstraction::Instance;
@@ -148,7 +149,7 @@ impl Prover {
             chunks.iter().find_map(|chunk| replay.accept(chunk).err()).map_or(Verdict::Proved, Verdict::from);
         let solver = self.solve_batch(chunks, replay_verdict.is_proved());
         let verdict = combine_verdicts(&replay_verdict, &solver.verdict);
-        let statistics = ProofStatistics { total_us: micros(started.elapsed()), ..solver.statistics };
+        let statistics = ProofStatistics { total_us: saturating::micros(started.elapsed()), ..solver.statistics };
         let SolverReport { verdict: solver_verdict, patterns, queries, .. } = solver;
         ProofReport { verdict, replay_verdict, solver_verdict, patterns, statistics, queries }
     }
@@ -179,15 +180,15 @@ impl Prover {
         }
         let after = self.solver.statistics();
         report.statistics = ProofStatistics {
-            transactions: chunks.iter().map(|chunk| to_u64(chunk.entries.len())).sum(),
-            chunks: to_u64(chunks.len()),
-            components: to_u64(decomposition.components),
-            windows: decomposition.patterns.iter().map(|used| to_u64(used.uses.len())).sum(),
+            transactions: chunks.iter().map(|chunk| saturating::to_u64(chunk.entries.len())).sum(),
+            chunks: saturating::to_u64(chunks.len()),
+            components: saturating::to_u64(decomposition.components),
+            windows: decomposition.patterns.iter().map(|used| saturating::to_u64(used.uses.len())).sum(),
             solver_checks: after.checks - before.checks,
             solver_unknown: after.unknown - before.unknown,
             undecided: u64::from(matches!(report.verdict, Verdict::Inconclusive(_))),
-            solver_us: micros(after.time.saturating_sub(before.time)),
-            total_us: micros(started.elapsed() + decomposition.duration),
+            solver_us: saturating::micros(after.time.saturating_sub(before.time)),
+            total_us: saturating::micros(started.elapsed() + decomposition.duration),
             ..report.statistics
         };
         report
@@ -220,7 +221,7 @@ impl Prover {
         let UsedPattern { pattern, first_instance: first, uses } = used;
         for (done, entry) in uses.iter().enumerate() {
             if let Some(digest) = self.cache.find(pattern) {
-                report.statistics.pattern_hits += to_u64(uses.len() - done);
+                report.statistics.pattern_hits += saturating::to_u64(uses.len() - done);
                 report.patterns.insert(digest);
                 break;
             }
@@ -326,14 +327,6 @@ fn undecided(chunks: &[&Chunk], instance: &Instance, reason: &str) -> Finding {
     let subject =
         entry.map_or_else(|| "the batch".to_owned(), |it| format!("transaction {} = {}", it.sequence, it.id()));
     Finding::Inconclusive(format!("the solver could not decide {subject}: {reason}"))
-}
-
-fn micros(time: Duration) -> u64 {
-    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
-}
-
-fn to_u64(length: usize) -> u64 {
-    u64::try_from(length).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

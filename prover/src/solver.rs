@@ -7,6 +7,7 @@
 
 use std::time::{Duration, Instant};
 
+use seams::saturating;
 use z3::ast::Bool;
 use z3::{Params, SatResult, Solver};
 
@@ -39,7 +40,7 @@ impl SolverSettings {
     /// A new solver for an attempt, counted from 0. Z3 reads the seed only before the first `push`.
     fn solver(&self, attempt: u32) -> Solver {
         let mut parameters = Params::new();
-        parameters.set_u32("timeout", u32::try_from(self.watchdog.as_millis()).unwrap_or(u32::MAX));
+        parameters.set_u32("timeout", saturating::to_u32(self.watchdog.as_millis()));
         parameters.set_u32("rlimit", self.resource_limit.saturating_mul(LIMIT_GROWTH.saturating_pow(attempt)));
         parameters.set_u32("random_seed", attempt);
         // otherwise Z3 takes SIGINT for itself during each query, and the process does not stop

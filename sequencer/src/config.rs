@@ -12,6 +12,7 @@ use openraft_rt::AsyncRuntime;
 use openraft_rt::deterministic_rng::DeterministicRng;
 use openraft_rt_tokio::TokioRuntime;
 use seams::Address;
+use seams::saturating;
 
 use crate::options::SequencerOptions;
 use crate::{NodeId, StartFault};
@@ -136,16 +137,16 @@ pub(crate) fn raft_config(options: &SequencerOptions) -> Result<Arc<openraft::Co
     let config = openraft::Config {
         cluster_name: "seriatim".to_owned(),
         // openraft also uses this as the timeout of a heartbeat, so `send_heartbeats` keeps the shorter interval
-        heartbeat_interval: millis(if is_injected(InjectedBug::HeartbeatTimeoutIsInterval) {
+        heartbeat_interval: saturating::millis(if is_injected(InjectedBug::HeartbeatTimeoutIsInterval) {
             options.heartbeat
         } else {
             options.heartbeat_timeout()
         }),
-        election_timeout_min: millis(options.election_timeout_min.saturating_sub(lease)),
-        election_timeout_max: millis(lease),
+        election_timeout_min: saturating::millis(options.election_timeout_min.saturating_sub(lease)),
+        election_timeout_max: saturating::millis(lease),
         // openraft would silence a leader after any pause that outlasts the lease, so `contact` does this instead
         quorum_loss_probe_interval: is_injected(InjectedBug::PauseSilencesLeader)
-            .then(|| millis(options.quiet_period())),
+            .then(|| saturating::millis(options.quiet_period())),
         enable_pre_vote: Some(options.pre_vote),
         // a restarted leader would campaign without a pre-vote, and could depose its successor
         enable_leader_restore: Some(false),
@@ -155,14 +156,10 @@ pub(crate) fn raft_config(options: &SequencerOptions) -> Result<Arc<openraft::Co
         max_in_snapshot_log_to_keep: u64::MAX,
         // the log reader limits messages by bytes; this only limits the count
         max_payload_entries: 4096,
-        backoff: Some(format!("{}ms", millis(options.heartbeat))),
+        backoff: Some(format!("{}ms", saturating::millis(options.heartbeat))),
         ..openraft::Config::default()
     };
     config.validate().map(Arc::new).map_err(|error| StartFault::Options(error.to_string()))
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
@@ -178,8 +175,8 @@ mod tests {
         let options = SequencerOptions::new(1);
         let raft = raft_config(&options).unwrap();
         let lease = raft.election_timeout_max;
-        assert_eq!(lease + raft.election_timeout_min, millis(options.election_timeout_min));
-        assert_eq!(lease + raft.election_timeout_max, millis(options.election_timeout_max));
+        assert_eq!(lease + raft.election_timeout_min, saturating::millis(options.election_timeout_min));
+        assert_eq!(lease + raft.election_timeout_max, saturating::millis(options.election_timeout_max));
     }
 
     #[test]

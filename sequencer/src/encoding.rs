@@ -15,6 +15,7 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::vote::RaftLeaderId;
+use seams::saturating;
 use seams::{Address, Method};
 
 use crate::NodeId;
@@ -556,7 +557,7 @@ impl EncodedForm for Duration {
     type Form = u64;
     const NAME: &'static str = "read index request";
     fn to_form(&self) -> u64 {
-        u64::try_from(self.as_millis()).unwrap_or(u64::MAX)
+        saturating::millis(*self)
     }
     fn from_form(millis: u64) -> Option<Self> {
         Some(Duration::from_millis(millis))

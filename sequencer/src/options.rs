@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use seams::saturating;
+
 use crate::{NodeId, StartFault};
 
 const MIB: usize = 1024 * 1024;
@@ -87,7 +89,7 @@ impl SequencerOptions {
     /// Scales the default timers to the longest round trip between two nodes. They never become shorter than the defaults, which
     /// also allow for slow disks.
     pub fn set_rtt_max(&mut self, rtt: Duration) {
-        let rtt_ms = u32::try_from(rtt.as_millis()).unwrap_or(u32::MAX).max(DEFAULT_RTT_MS);
+        let rtt_ms = saturating::to_u32(rtt.as_millis()).max(DEFAULT_RTT_MS);
         let Self { heartbeat, election_timeout_min, election_timeout_max, .. } = Self::new(self.id);
         [self.heartbeat, self.election_timeout_min, self.election_timeout_max] =
             [heartbeat, election_timeout_min, election_timeout_max].map(|time| time * rtt_ms / DEFAULT_RTT_MS);

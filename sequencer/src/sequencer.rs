@@ -12,6 +12,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal, ForwardToLeader, InitializeError, RaftError};
 use openraft_rt::deterministic_rng::DeterministicRng;
 use seams::meters::Distribution;
+use seams::saturating;
 use seams::{
     Address, BoxFuture, CallError, Compute, Duplex, Entropy, Method, OpaqueArc, Service, Transport, compiled_once,
     next_u64,
@@ -253,7 +254,7 @@ impl Sequencer {
 
     /// Returns this node's current sequencer metrics.
     pub fn metrics(&self) -> SequencerMetrics {
-        let count = |length: usize| u64::try_from(length).unwrap_or(u64::MAX);
+        let count = |length: usize| saturating::to_u64(length);
         let taken = self.0.options.proposal_bytes_max.saturating_sub(self.0.proposal_permits.available_permits());
         SequencerMetrics {
             log_bytes: *self.0.log.watch_retained_bytes().borrow(),

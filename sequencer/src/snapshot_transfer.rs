@@ -17,6 +17,7 @@ use injected_bugs::{InjectedBug, is_injected};
 use openraft::errors::{NetworkError, StreamingError, Unreachable};
 use openraft::raft::SnapshotResponse;
 use seams::priority::Priority;
+use seams::saturating;
 use seams::{CallError, Method};
 use storage::{Manifest, SnapshotSink, SnapshotSource, StorageFault};
 use tokio::sync::{Mutex, MutexGuard, Notify, Semaphore};
@@ -122,7 +123,7 @@ async fn send_pieces_from(
             file_at(manifest, next.0).filter(|_| in_flight.is_empty() || (is_pipelined && window.has_room()))
         {
             let ((file, offset), started_at) = (next, Instant::now());
-            let remaining_bytes = usize::try_from(entry.length().saturating_sub(offset)).unwrap_or(usize::MAX);
+            let remaining_bytes = saturating::to_usize(entry.length().saturating_sub(offset));
             let length = remaining_bytes.min(options.snapshot_piece_bytes);
             let end = offset + u64::try_from(length).expect("a piece is shorter than 2^64 bytes");
             next = if length == remaining_bytes { (file + 1, 0) } else { (file, end) };

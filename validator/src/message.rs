@@ -20,6 +20,7 @@ use ledger::identifier::{canonical_bytes, tagged_hash};
 use ledger::signature::{SignatureClaim, SigningKey, message};
 use ledger::{ClusterId, Party, Rejection, Signature};
 use seams::Address;
+use seams::saturating;
 
 /// The default version byte of the messages in this module.
 const VERSION: u8 = 1;
@@ -144,7 +145,9 @@ impl ValidateReply {
         let mut passed = vec![true; self.certificate.attested.verdicts.len()];
         let mut next = 0;
         for (index, _) in &self.rejections {
-            let Some(verdict) = passed.get_mut(index_to_usize(*index)).filter(|_| *index >= next) else { return false };
+            let Some(verdict) = passed.get_mut(saturating::to_usize(*index)).filter(|_| *index >= next) else {
+                return false;
+            };
             *verdict = false;
             next = index.saturating_add(1);
         }
@@ -155,7 +158,8 @@ impl ValidateReply {
     /// bundle.
     #[must_use]
     pub fn into_parts(self) -> (Certificate, Vec<(usize, Rejection)>) {
-        let rejections = self.rejections.into_iter().map(|(index, reason)| (index_to_usize(index), reason)).collect();
+        let rejections =
+            self.rejections.into_iter().map(|(index, reason)| (saturating::to_usize(index), reason)).collect();
         (self.certificate, rejections)
     }
 }
@@ -295,8 +299,4 @@ fn strip_version(body: &[u8]) -> Result<&[u8], MessageFault> {
         Some((version, _)) => Err(MessageFault::Version(*version)),
         None => Err(MessageFault::Empty),
     }
-}
-
-fn index_to_usize(index: u32) -> usize {
-    usize::try_from(index).unwrap_or(usize::MAX)
 }

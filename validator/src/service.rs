@@ -11,6 +11,7 @@ use ledger::bundle::{self, BundleFault, BundleLayout};
 use ledger::check::LedgerIdentity;
 use ledger::signature::SigningKey;
 use seams::meters::{Distribution, Durations};
+use seams::saturating;
 use seams::stages::Stage;
 use seams::sync::Mutex;
 use seams::traces::{Parent, Span, SpanKind};
@@ -105,7 +106,7 @@ impl ValidatorService {
     /// Returns the validator's current counters.
     pub fn metrics(&self) -> ValidatorServiceMetrics {
         let permits_taken = self.shared.options.concurrent_max.saturating_sub(self.shared.permits.available_permits());
-        ValidatorServiceMetrics { busy: saturating_u64(permits_taken), ..*self.shared.metrics() }
+        ValidatorServiceMetrics { busy: saturating::to_u64(permits_taken), ..*self.shared.metrics() }
     }
 
     /// Time taken to check each bundle.
@@ -181,8 +182,8 @@ impl ServiceInner {
         let transactions = layout.members().len();
         let mut metrics = self.metrics();
         metrics.bundles += 1;
-        metrics.transactions += saturating_u64(transactions);
-        metrics.rejected += saturating_u64(reply.rejections.len());
+        metrics.transactions += saturating::to_u64(transactions);
+        metrics.rejected += saturating::to_u64(reply.rejections.len());
         Ok((reply.encode(), u32::try_from(transactions).expect("the limits keep bundles small")))
     }
 
@@ -221,8 +222,4 @@ impl Service for ValidatorService {
         // validators serve no streams; dropping the stream closes it for the caller
         drop(duplex);
     }
-}
-
-fn saturating_u64(length: usize) -> u64 {
-    u64::try_from(length).unwrap_or(u64::MAX)
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use ledger::RecordedOutcome;
+use seams::saturating;
 use serde_json::{Value, json};
 
 use super::{ClientCall, Operation, ReportedOutcome};
@@ -175,7 +176,7 @@ fn format_lines(operations: &[Operation], line: impl Fn(usize, &JepsenEvent<'_>,
 #[must_use]
 pub fn to_json_lines(operations: &[Operation]) -> String {
     format_lines(operations, |index, event, process, value| {
-        let nanos = u64::try_from(event.time.as_nanos()).unwrap_or(u64::MAX);
+        let nanos = saturating::nanos(event.time);
         let (kind, function) = (event.kind.name(), function_name(event.operation));
         json!({ "index": index, "type": kind, "process": process, "time": nanos, "f": function, "value": value })
             .to_string()

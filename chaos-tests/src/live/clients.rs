@@ -14,6 +14,7 @@ use client::{Access, Client, Consistency, HeadFault, HeadTracker, Outcome, Signe
 use ledger::transaction::ReceivedTransaction;
 use ledger::{OutcomeRecord, Transaction, TransactionId};
 use proto::convert::{Answer, Decision};
+use seams::saturating;
 use seams::sync::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
@@ -462,7 +463,7 @@ pub(super) async fn send_probes(
         }));
     }
     // wait until all calls have ended; `resolve_unknown` retries those with an unknown outcome
-    drop(permits.acquire_many(u32::try_from(PROBES_IN_FLIGHT_MAX).unwrap_or(u32::MAX)).await);
+    drop(permits.acquire_many(saturating::to_u32(PROBES_IN_FLIGHT_MAX)).await);
 }
 
 /// Polls the ledger's head until the run stops, and checks that each head extends the previous one.

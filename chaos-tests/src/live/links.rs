@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use node::network::TrafficClass;
 use relay::{SiteLinks, Topology};
+use seams::saturating;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -84,7 +85,7 @@ impl LinksState {
 
 /// Returns the one-based number that identifies a node slot in reports.
 pub(super) fn slot_number(slot: usize) -> u64 {
-    u64::try_from(slot + 1).unwrap_or(u64::MAX)
+    saturating::to_u64(slot + 1)
 }
 
 /// The state of all links. Clones share it.

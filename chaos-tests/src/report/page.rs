@@ -1,5 +1,7 @@
 //! Renders a fault test's report as a single, self-contained HTML file.
 
+use seams::saturating;
+
 use super::drawing::{AxisScale, Bar, Svg, TimeSeries, escape};
 use super::{CheckVerdict, FaultSpan, LiveReport, NodeStatusSample, NodeTimeline, RunResult};
 
@@ -195,7 +197,7 @@ fn timeline_svg(report: &LiveReport) -> String {
         color,
         filled,
     };
-    let per_second = |count: u64| f64::from(u32::try_from(count).unwrap_or(u32::MAX)) * 2.0;
+    let per_second = |count: u64| f64::from(saturating::to_u32(count)) * 2.0;
     let committed = TimeSeries {
         points: report.slices.iter().map(|slice| (slice.at, per_second(slice.committed))).collect(),
         color: "#1a7f37",

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use seams::Clock;
+use seams::saturating;
 
 use crate::sim::world::Simulation;
 
@@ -54,7 +55,7 @@ impl NodeClock {
 
 impl Clock for NodeClock {
     fn unix_millis(&self) -> u64 {
-        let elapsed = i64::try_from(self.world.now().as_millis()).unwrap_or(i64::MAX);
+        let elapsed = saturating::to_i64(self.world.now().as_millis());
         let drifted = elapsed.saturating_add(elapsed.min(DRIFT_PERIOD_MS).saturating_mul(self.drift_per_mille) / 1000);
         let start =
             EPOCH_MILLIS.saturating_sub(i64::try_from(self.world.calendar_setback().as_millis()).unwrap_or_default());

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use ledger::Limits;
 use ledger::governance::GovernedChange;
 use node::replica::Replica;
+use seams::saturating;
 use seams::sync::Mutex;
 use sequencer::{Applied, NodeId};
 use state::{BatchRecord, StateFault};
@@ -188,7 +189,7 @@ impl Observations {
         let mut faults = Vec::new();
         for (number, (batch, id)) in seen.iter() {
             let head = batch.head.hash();
-            let index = usize::try_from(number.saturating_sub(1)).unwrap_or(usize::MAX);
+            let index = saturating::to_usize(number.saturating_sub(1));
             let final_head = batches.get(index).map(|batch| batch.head.hash());
             if final_head != Some(head) {
                 faults.push(format!(

@@ -8,6 +8,7 @@ use ledger::merkle::verify_consistency;
 use ledger::{Limits, OutcomeRecord};
 use node::replica::Replica;
 use seams::Clock;
+use seams::saturating;
 use sequencer::NodeId;
 use state::{BatchRecord, StateFault};
 
@@ -103,7 +104,7 @@ fn all_batches(replica: &Replica, observations: &Observations) -> Result<Vec<Arc
 
 /// The part of the history that the replica has not pruned.
 fn retained_batches<'a>(replica: &Replica, batches: &'a [Arc<BatchRecord>]) -> &'a [Arc<BatchRecord>] {
-    let pruned_count = usize::try_from(replica.state().earliest_batch().saturating_sub(1)).unwrap_or(usize::MAX);
+    let pruned_count = saturating::to_usize(replica.state().earliest_batch().saturating_sub(1));
     batches.get(pruned_count..).unwrap_or_default()
 }
 

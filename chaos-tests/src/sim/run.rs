@@ -10,6 +10,7 @@ use std::time::Duration;
 use ledger::entry::KEEP_HISTORY_MS_MIN;
 use ledger::protocol::Protocol;
 use ledger::signature::{SigningKey, verifying_once};
+use seams::saturating;
 use seams::sync::Mutex;
 use seams::{Address, Clock as _};
 use sequencer::NodeId;
@@ -425,7 +426,7 @@ pub(super) fn draw_cluster(world: &Simulation, options: &SimulationOptions) -> C
         clock_skew: Duration::from_millis(world.between(0..=2_000)),
         log_bytes_max: world.between(8..=128) * 1024,
         flush_size: FlushSize {
-            rows: usize::try_from(world.between(100..=5_000)).unwrap_or(usize::MAX),
+            rows: saturating::to_usize(world.between(100..=5_000)),
             bytes: usize::MAX,
             entries: usize::MAX,
         },

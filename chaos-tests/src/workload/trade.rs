@@ -7,6 +7,7 @@ use ledger::{
     Allocation, AtomicGroupId, Body, Command, Contract, Input, Intent, Leg, LogTime, Movements, Note, Origin, Party,
     Position, Quantity, ReferenceTarget, Signature, Terms, TermsAction, TermsEntry, Transaction, Unlock,
 };
+use seams::saturating;
 
 use super::market::{FundedTerms, VALIDITY, WorkloadMarket};
 
@@ -339,7 +340,7 @@ impl WorkloadMarket {
 
     /// Returns the time that is `time` from now, by the client's clock, which is correct.
     fn time_from_now(&self, time: Duration) -> LogTime {
-        let millis = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let millis = saturating::millis(time);
         LogTime::from_unix_millis(self.clock.unix_millis().saturating_add(millis))
     }
 

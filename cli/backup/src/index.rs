@@ -15,6 +15,7 @@ use ledger::batch::{BatchFault, BatchRecord};
 use ledger::coverage::BatchSet;
 use ledger::merkle::MerkleFrontier;
 use ledger::{Limits, SettlementReference, TermsId, TransactionId};
+use seams::saturating;
 
 use crate::log::LogObject;
 use crate::repository::parse_name_numbers;
@@ -84,7 +85,7 @@ pub(crate) struct IndexEntry {
 
 impl IndexEntry {
     pub(crate) fn from_object(range: (u64, u64), object: &LogObject) -> Self {
-        let count = |length: usize| u64::try_from(length).unwrap_or(u64::MAX);
+        let count = |length: usize| saturating::to_u64(length);
         let size_after = object.batches.last().map_or(0, |record| record.head.size.get());
         let statements = object.numbered_attestations().map(|found| found.attestation.findings.statement);
         Self {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use ledger::Head;
 use node::backup::{Backup, BackupFault, BackupManifest, BackupProgress, BackupSource, LostChanges, verify_signatures};
+use seams::saturating;
 use seams::scratch::ScratchDirectory;
 use state::LedgerState;
 use storage::FileEntry;
@@ -195,7 +196,7 @@ impl BackupSource for RecoverySource {
         let is_within_target = |record: &&ledger::batch::BatchRecord| {
             self.target.is_none_or(|target| target.compare(&record.head).is_le())
         };
-        let (mut bytes, count) = (0, u64::try_from(self.recovery.objects.len()).unwrap_or(u64::MAX));
+        let (mut bytes, count) = (0, saturating::to_u64(self.recovery.objects.len()));
         let mut signatures = 0;
         for (done, (first, last)) in (1..).zip(self.recovery.objects.iter().copied()) {
             let reached = state.head().batch;

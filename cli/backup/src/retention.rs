@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use node::backup::BackupManifest;
+use seams::saturating;
 
 use crate::guards::Guard;
 use crate::snapshots::{CHUNKS_DIRECTORY, SnapshotName, chunk_names};
@@ -45,7 +46,7 @@ impl ClockReadings {
 }
 
 pub(crate) fn saturating_millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+    saturating::millis(duration)
 }
 
 /// How long a snapshot can still be read after it has expired.

@@ -14,6 +14,7 @@ use ledger::digest::UnspentDigest;
 use ledger::merkle::MerkleFrontier;
 use ledger::{AssetType, Contract, Head, OutputId, Party, Quantity, Sequence, TransactionId};
 use proto::Problem;
+use seams::saturating;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::report::Report;
@@ -42,7 +43,7 @@ pub async fn audit(
     progress: &(dyn Fn(u64, u64) + Sync),
     report: &mut Report,
 ) {
-    report.nodes = u64::try_from(nodes.len()).unwrap_or(u64::MAX);
+    report.nodes = saturating::to_u64(nodes.len());
     report.conserved = true;
     let target = match wait_for_common_head(nodes).await {
         Ok(head) => {
@@ -56,7 +57,7 @@ pub async fn audit(
         }
     };
     for (node_index, node) in nodes.iter().enumerate() {
-        let earlier_outcomes = target.size.get() * u64::try_from(node_index).unwrap_or(u64::MAX);
+        let earlier_outcomes = target.size.get() * saturating::to_u64(node_index);
         let read = |outcomes: u64| progress(earlier_outcomes + outcomes, target.size.get() * report.nodes);
         match read_history(node, &target, &read).await {
             Ok(history) => check_history(node_index, &history, &target, expected, report),
@@ -196,12 +197,12 @@ fn check_history(
     let missing = expected.acknowledged.iter().filter(|id| history.committed.get(id) != Some(&true)).count();
     if missing > 0 {
         problem(format!("{missing} acknowledged transactions are not committed there"));
-        report.lost += u64::try_from(missing).unwrap_or(u64::MAX);
+        report.lost += saturating::to_u64(missing);
     }
     let locked = count_locked_allocations(history, expected.supply);
     if locked > 0 {
         problem(format!("{locked} allocations are still locked"));
-        report.locked += u64::try_from(locked).unwrap_or(u64::MAX);
+        report.locked += saturating::to_u64(locked);
     }
     let totals = history.totals();
     let mut supplies: BTreeMap<AssetType, Total> = BTreeMap::new();

@@ -5,6 +5,7 @@ use client::{Client, Outcome, SignedTransaction, Submitter, SubmitterOptions};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use ledger::{AssetType, Party, Quantity, TransactionId};
+use seams::saturating;
 
 use crate::party::derive_party_key;
 use crate::trade::TradeFault;
@@ -55,7 +56,7 @@ pub async fn preload(
         while submitted_outputs < outputs && in_flight.len() < IN_FLIGHT_MAX {
             let count = OUTPUTS_PER_TRANSACTION.min(outputs - submitted_outputs);
             let mut builder = client.begin().await?;
-            for owner in holder.by_ref().take(usize::try_from(count).unwrap_or(usize::MAX)) {
+            for owner in holder.by_ref().take(saturating::to_usize(count)) {
                 builder.issue(asset, *owner, Quantity::new(1));
             }
             let transaction = builder.prepare()?.sign(&issuer)?.finish()?;

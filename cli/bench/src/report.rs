@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use seams::saturating;
 use serde::Serialize;
 
 use crate::stages::StageMinute;
@@ -243,7 +244,7 @@ pub fn u64_to_f64(count: u64) -> f64 {
 /// Converts a `usize` count to a floating-point number. Exact up to 2^53.
 #[must_use]
 pub fn usize_to_f64(value: usize) -> f64 {
-    u64_to_f64(u64::try_from(value).unwrap_or(u64::MAX))
+    u64_to_f64(saturating::to_u64(value))
 }
 
 /// Clamps a number to the range from 0 to 10^15, and truncates it to an integer. The conversion uses `Duration`

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use seams::saturating;
+
 const NANOS_PER_SECOND: u128 = 1_000_000_000;
 
 /// Arrivals at a fixed rate; arrival 0 is due at the start. Each time is computed from the start, so it does not drift.
@@ -26,7 +28,7 @@ impl Schedule {
     pub fn arrival_offset(&self, arrival: u64) -> Duration {
         let settlements = u128::from(arrival) * u128::from(self.settlements_per_arrival);
         let nanos = settlements * NANOS_PER_SECOND / u128::from(self.settlements_per_second);
-        Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
+        Duration::from_nanos(saturating::to_u64(nanos))
     }
 
     /// How many arrivals are due before this time.
@@ -34,7 +36,7 @@ impl Schedule {
     pub fn arrivals_before(&self, time: Duration) -> u64 {
         let nanos_by_rate = time.as_nanos() * u128::from(self.settlements_per_second);
         let arrivals = nanos_by_rate.div_ceil(u128::from(self.settlements_per_arrival) * NANOS_PER_SECOND);
-        u64::try_from(arrivals).unwrap_or(u64::MAX)
+        saturating::to_u64(arrivals)
     }
 }
 

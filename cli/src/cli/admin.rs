@@ -21,6 +21,7 @@ use ledger::Party;
 use ledger::governance::Quorum;
 use proto::problem::Retry;
 use proto::{Problem, ProblemKind, wire};
+use seams::saturating;
 use serde_json::json;
 use service::settings::MemberList;
 use tokio::time::{Instant, sleep};
@@ -363,7 +364,7 @@ struct Retention(Option<Duration>);
 
 impl Retention {
     fn millis(self) -> Option<u64> {
-        self.0.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
+        self.0.map(saturating::millis)
     }
 }
 

@@ -21,6 +21,7 @@ use ledger::setting::Setting;
 use prover::graph::Graph;
 use prover::scope::ProofScope;
 use prover::{ENCODER_VERSION, ProofReport, Prover, ProverSettings, TimedQuery, export};
+use seams::saturating;
 use serde_json::{Value, json};
 
 use super::endpoints::Endpoints;
@@ -317,7 +318,7 @@ fn solver_result_json(result: &TimedQuery) -> Value {
 }
 
 fn micros(result: &TimedQuery) -> u64 {
-    u64::try_from(result.duration.as_micros()).unwrap_or(u64::MAX)
+    saturating::micros(result.duration)
 }
 
 /// Formats the median and the maximum duration of the Z3 queries.

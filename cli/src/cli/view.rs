@@ -10,6 +10,7 @@ use borsh::BorshDeserialize;
 use client::Access;
 use launcher::{NodeView, fetch_statuses};
 use ledger::Head;
+use seams::saturating;
 use tokio::time::{Duration, Instant, MissedTickBehavior, interval};
 
 /// Time between two frames.
@@ -55,7 +56,7 @@ pub(super) async fn draw_with_footer(footer: String, nodes: Access, meter: Arc<M
 }
 
 fn rate(now: u64, previous: u64, seconds: f64) -> f64 {
-    f64::from(u32::try_from(now.saturating_sub(previous)).unwrap_or(u32::MAX)) / seconds
+    f64::from(saturating::to_u32(now.saturating_sub(previous))) / seconds
 }
 
 fn head_of(view: &NodeView) -> Option<Head> {

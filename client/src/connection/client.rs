@@ -29,6 +29,7 @@ use std::time::Duration;
 use ledger::{ClusterId, Command, Party, Rejection, SettlementReference};
 use proto::convert::{Cluster, ConversionFault};
 use proto::{Problem, ProblemKind};
+use seams::saturating;
 use seams::sync::Mutex;
 use seams::{Clock, Entropy, OsEntropy, SystemClock, next_u64};
 use tls::Identity;
@@ -439,7 +440,7 @@ impl Client {
 
     fn context_for_cluster(&self, cluster: &Cluster) -> Context {
         let now = self.now();
-        let validity = u64::try_from(self.shared.validity.as_millis()).unwrap_or(u64::MAX);
+        let validity = saturating::millis(self.shared.validity);
         // use at most half of the ledger's maximum, to leave a margin for clock skew
         let validity = validity.min(cluster.limits.validity_ms_max / 2);
         Context {
@@ -556,7 +557,7 @@ impl Client {
 
     /// The number of endpoints.
     pub(crate) fn endpoint_count(&self) -> u32 {
-        u32::try_from(self.shared.endpoints.len()).unwrap_or(u32::MAX)
+        saturating::to_u32(self.shared.endpoints.len())
     }
 
     /// Switches to the next endpoint, unless another call has done so already.

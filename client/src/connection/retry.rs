@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use seams::saturating;
 use seams::sync::Mutex;
 use seams::{Entropy, next_u64};
 use tokio::time::Instant;
@@ -48,7 +49,7 @@ impl RetryPolicy {
     pub(crate) fn pause(&self, rounds: u32, entropy: &dyn Entropy) -> Duration {
         let factor = 2_u32.saturating_pow(rounds.min(16));
         let longest = self.pause_first.saturating_mul(factor).min(self.pause_max);
-        let micros = u64::try_from(longest.as_micros()).unwrap_or(u64::MAX);
+        let micros = saturating::micros(longest);
         let half = micros.div_ceil(2);
         Duration::from_micros(half.saturating_add(next_u64(entropy) % half.max(1)))
     }

@@ -11,6 +11,7 @@ use ledger::{
     Party, Position, Quantity, Reference, ReferenceTarget, Rejection, SettlementReference, Terms, TermsAction,
     TermsEntry, Unlock,
 };
+use seams::saturating;
 
 use crate::transaction::build_fault::BuildFault;
 use crate::transaction::context::{Context, ObservedHead};
@@ -240,7 +241,7 @@ impl TransactionBuilder {
     /// transaction is rejected if the party has used the reference before.
     pub fn reference(&mut self, party: Party, reference: SettlementReference) -> &mut Self {
         let Some(target) = self.reference_target else {
-            return self.fail(Rejection::NoteInvalid { note: to_u16(self.notes.len()) }.into());
+            return self.fail(Rejection::NoteInvalid { note: saturating::to_u16(self.notes.len()) }.into());
         };
         self.notes.push(Note::Reference { party, reference, target });
         self.signer(party)
@@ -307,7 +308,7 @@ impl TransactionBuilder {
     }
 
     fn add_payment(&mut self, to: Party, asset: AssetType, quantity: Quantity) -> &mut Self {
-        self.reference_target = Some(ReferenceTarget::Payment(to_u16(self.movements.outputs.len())));
+        self.reference_target = Some(ReferenceTarget::Payment(saturating::to_u16(self.movements.outputs.len())));
         self.add_position_output(to, asset, quantity)
     }
 
@@ -322,7 +323,7 @@ impl TransactionBuilder {
             return self;
         }
         let next_index = if part == Part::Output { self.movements.outputs.len() } else { self.supply.len() };
-        self.fail(Rejection::QuantityOutOfRange { part, index: to_u16(next_index) }.into())
+        self.fail(Rejection::QuantityOutOfRange { part, index: saturating::to_u16(next_index) }.into())
     }
 
     /// Debits the running balance of `from`. The payer must sign even if it pays only with funds received in the same
@@ -361,7 +362,7 @@ impl TransactionBuilder {
             indices.push(index);
             entries.push(TermsEntry { action, terms: terms.clone() });
         }
-        self.reference_target = Some(ReferenceTarget::Terms(to_u16(index)));
+        self.reference_target = Some(ReferenceTarget::Terms(saturating::to_u16(index)));
         self
     }
 
@@ -379,12 +380,6 @@ impl TransactionBuilder {
 pub(crate) fn chain_atomically(first: Prepared, second: &mut TransactionBuilder) -> Result<Vec<Prepared>, BuildFault> {
     second.spend_all(first.outputs().first());
     group(vec![first, second.prepare()?], &second.context().limits)
-}
-
-/// Converts an index to `u16`, saturating on overflow. A transaction with such a large index fails the limit checks
-/// anyway.
-fn to_u16(index: usize) -> u16 {
-    u16::try_from(index).unwrap_or(u16::MAX)
 }
 
 fn negated(quantity: Quantity) -> Option<Quantity> {

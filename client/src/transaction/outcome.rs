@@ -7,6 +7,7 @@ use ledger::transaction::ReceivedTransaction;
 use ledger::{LogTime, OutcomeRecord, OutputId, Rejection, TransactionId};
 use proto::convert::Decision;
 use proto::{Problem, ProblemKind};
+use seams::saturating;
 
 use crate::transaction::prepared::{SignedTransaction, UNSIGNED};
 
@@ -215,7 +216,7 @@ impl Unresolved {
     }
 
     pub(crate) fn member_index(&self) -> usize {
-        usize::try_from(self.member).unwrap_or(usize::MAX)
+        saturating::to_usize(self.member)
     }
 
     /// The unresolved transaction.

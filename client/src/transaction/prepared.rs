@@ -17,6 +17,7 @@ use ledger::{
     AtomicGroupId, Body, Command, Intent, Limits, LogTime, Note, Party, ReferenceTarget, Rejection, Sequence,
     SettlementReference, Signature, Terms, TermsAction, TermsId, Transaction, TransactionId, check,
 };
+use seams::saturating;
 
 use crate::transaction::build_fault::BuildFault;
 use crate::transaction::context::{Context, ObservedHead};
@@ -282,8 +283,8 @@ impl Prepared {
     /// over.
     pub(crate) fn check_size(&self) -> Result<(), BuildFault> {
         let count = self.authorizations().map(Authorization::signature_count).sum();
-        let [bytes, bytes_max, count, count_max] = [self.size_bytes, self.size_bytes_max, count, SIGNATURES_MAX]
-            .map(|it| u64::try_from(it).unwrap_or(u64::MAX));
+        let [bytes, bytes_max, count, count_max] =
+            [self.size_bytes, self.size_bytes_max, count, SIGNATURES_MAX].map(saturating::to_u64);
         if bytes > bytes_max {
             return Err(Rejection::TooLarge { bytes, bytes_max }.into());
         }

@@ -22,6 +22,7 @@ use ledger::{Hash, Head, LogTime, Party, SignedHead};
 use proto::convert::Consistency;
 use proto::problem::Retry;
 use proto::{Problem, ProblemKind};
+use seams::saturating;
 use tokio::time::sleep;
 
 use crate::connection::client::{Client, ConsistencyProof};
@@ -259,7 +260,7 @@ fn replay_screened(
             None => AuditFault::Refuted { batch, finding: Box::new(finding) },
         })?;
     }
-    let transactions = u64::try_from(record.records.len()).unwrap_or(u64::MAX);
+    let transactions = saturating::to_u64(record.records.len());
     let client_ordered = chunks.iter().flat_map(|chunk| &chunk.chunk().entries).filter(|entry| {
         entry
             .received
@@ -274,7 +275,7 @@ fn replay_screened(
         after: *replay.frontier(),
         transactions,
     };
-    Ok((replayed, u64::try_from(client_ordered.count()).unwrap_or(u64::MAX)))
+    Ok((replayed, saturating::to_u64(client_ordered.count())))
 }
 
 /// Checks that an attestation has the verdict "proved" for exactly the replayed evidence. Any batches that it covers
@@ -413,7 +414,7 @@ impl Client {
             self.audit_attestations(options, range, history, &mut reader).await?;
         problems.append(&mut audit.problems);
         let audit = Audit {
-            batches: u64::try_from(replayed.len()).unwrap_or(u64::MAX),
+            batches: saturating::to_u64(replayed.len()),
             transactions: replayed.values().map(|replayed_batch| replayed_batch.transactions).sum(),
             signed: head.is_some(),
             log_times: replayed.iter().map(|(batch, replayed_batch)| (*batch, replayed_batch.after.log_time)).collect(),

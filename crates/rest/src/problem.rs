@@ -7,6 +7,7 @@ use axum::response::{IntoResponse, Response};
 use ledger::Rejection;
 use proto::problem::{Effect, REPORT_BYTES_MAX, Retry, abridged, explain};
 use proto::{Problem, ProblemKind};
+use seams::saturating;
 use serde::Serialize;
 use serde_json::Value;
 use utoipa::ToSchema;
@@ -126,7 +127,7 @@ impl From<&Problem> for ProblemDetails {
     fn from(problem: &Problem) -> Self {
         let violations = problem.violations.iter().cloned();
         Self {
-            retry_after_ms: problem.retry_after.map(|pause| u64::try_from(pause.as_millis()).unwrap_or(u64::MAX)),
+            retry_after_ms: problem.retry_after.map(saturating::millis),
             effect: effect_name(problem.effect()),
             earliest_batch: problem.earliest_batch,
             violations: violations.map(|it| ViolationView { field: it.field, description: it.description }).collect(),

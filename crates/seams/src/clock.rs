@@ -3,6 +3,8 @@
 use std::fmt::Debug;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use crate::saturating;
+
 /// A source of the current calendar time.
 pub trait Clock: Send + Sync + Debug + 'static {
     /// Milliseconds since 1970-01-01 UTC. May jump in both directions: callers that need monotonic time
@@ -29,8 +31,6 @@ impl Clock for ShiftedClock {
 
 impl Clock for SystemClock {
     fn unix_millis(&self) -> u64 {
-        SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .map_or(0, |elapsed| u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX))
+        SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, saturating::millis)
     }
 }

@@ -149,7 +149,7 @@ mod tests {
         let (job_priority, loop_priorities) = offload(&*pool, move || {
             let loop_priorities = crate::sync::Mutex::new(Vec::new());
             inner.for_each(2, &|_| loop_priorities.lock().push(priority()));
-            (priority(), loop_priorities.into_inner().unwrap())
+            (priority(), loop_priorities.into_inner())
         })
         .await;
         assert_eq!(job_priority, normal_priority);

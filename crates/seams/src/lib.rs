@@ -14,6 +14,7 @@ pub mod clock;
 pub mod compute;
 pub mod entropy;
 pub mod files;
+pub mod saturating;
 pub mod scratch;
 pub mod shell;
 pub mod meters;

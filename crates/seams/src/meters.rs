@@ -5,6 +5,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use crate::saturating;
+
 /// The upper bounds of the histogram buckets, ranging from an in-memory lookup to the longest client wait. Most powers
 /// of ten have three buckets, so a quantile is usually accurate to a factor of 2.5.
 pub const BOUNDS: [Duration; BOUND_COUNT] = [
@@ -35,10 +37,6 @@ fn bucket_of(duration: Duration) -> usize {
     BOUNDS.partition_point(|bound| *bound < duration)
 }
 
-fn nanos(duration: Duration) -> u64 {
-    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
-}
-
 /// A snapshot of a histogram of durations.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Distribution {
@@ -52,7 +50,7 @@ impl Distribution {
         if let Some(bucket) = self.buckets.get_mut(bucket_of(duration)) {
             *bucket = bucket.wrapping_add(1);
         }
-        self.sum_nanos = self.sum_nanos.wrapping_add(nanos(duration));
+        self.sum_nanos = self.sum_nanos.wrapping_add(saturating::nanos(duration));
     }
 
     /// The number of durations in each bucket, not cumulative: one for each of [`BOUNDS`], and the last for longer ones.
@@ -87,7 +85,7 @@ impl Durations {
         if let Some(bucket) = self.buckets.get(bucket_of(duration)) {
             bucket.fetch_add(1, Ordering::Relaxed);
         }
-        self.sum_nanos.fetch_add(nanos(duration), Ordering::Relaxed);
+        self.sum_nanos.fetch_add(saturating::nanos(duration), Ordering::Relaxed);
     }
 
     /// Returns a snapshot of the counts. A duration that is recorded concurrently may appear in its bucket but not in

@@ -82,6 +82,11 @@ impl<T> RwLock<T> {
     pub fn try_write(&self) -> Option<RwLockWriteGuard<'_, T>> {
         unless_blocked(self.0.try_write())
     }
+
+    /// Borrows the value without locking.
+    pub fn get_mut(&mut self) -> &mut T {
+        ignore_poison(self.0.get_mut())
+    }
 }
 
 impl<T> From<T> for RwLock<T> {

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use futures::Stream;
 use rustix::process::{Resource, getrlimit, setrlimit};
+use seams::saturating;
 use tls::{AcceptedStream, ApplicationProtocol, Identity, PeerSlot};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpListener;
@@ -50,7 +51,7 @@ pub fn raise_open_file_limit() -> usize {
     let limits = getrlimit(Resource::Nofile);
     let raised = rustix::process::Rlimit { current: limits.maximum, ..limits };
     let allowed = if setrlimit(Resource::Nofile, raised).is_ok() { limits.maximum } else { limits.current };
-    allowed.map_or(OPEN_FILES_DEFAULT, |count| usize::try_from(count).unwrap_or(usize::MAX))
+    allowed.map_or(OPEN_FILES_DEFAULT, saturating::to_usize)
 }
 
 /// How many connections one server accepts, given the process's limit of open files.

@@ -18,6 +18,7 @@ use injected_bugs::{InjectedBug, is_injected};
 use ledger::check::LedgerIdentity;
 use ledger::entry::Configuration;
 use ledger::{Hash, Limits, Party};
+use seams::saturating;
 use storage::Table;
 
 use super::codec;
@@ -451,7 +452,7 @@ impl View<'_> {
     fn numbers_covering(&self, first: u64, last: u64) -> Result<Vec<(Party, u64)>, StateFault> {
         let from = batch_key(first.max(self.memory.core.evidence_boundary().batch), None);
         // an attestation covers at most `BATCHES_MAX` batches, so one that ends later begins after `last`
-        let end = batch_key(last.saturating_add(u64::try_from(BATCHES_MAX).unwrap_or(u64::MAX)), None);
+        let end = batch_key(last.saturating_add(saturating::to_u64(BATCHES_MAX)), None);
         if from >= end {
             // the batches were pruned so long ago that no retained attestation covers them
             return Ok(Vec::new());

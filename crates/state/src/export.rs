@@ -12,6 +12,7 @@ use bytes::Bytes;
 use ledger::check::LedgerIdentity;
 use ledger::identifier::{canonical_bytes, tagged_hash};
 use ledger::{Hash, Head, Limits, TermsId};
+use seams::saturating;
 use seams::sync::Mutex;
 use storage::{DetachedTables, Table};
 
@@ -41,7 +42,7 @@ impl ChunkEntry {
     #[must_use]
     pub fn from_chunk(chunk: &[u8]) -> Self {
         let hash = Hash::from_bytes(tagged_hash(b"seriatim chunk 1", &[chunk]));
-        Self { length: u64::try_from(chunk.len()).unwrap_or(u64::MAX), hash }
+        Self { length: saturating::to_u64(chunk.len()), hash }
     }
 }
 

@@ -89,7 +89,7 @@ impl<'a> StoreReader<'a> {
         key: ReadKey,
         read: impl FnOnce(&dyn KvStore) -> Result<T, StateFault> + Send + 'static,
     ) -> Result<T, StateFault> {
-        let Some(mut reads) = self.query.map(lock) else { return read(self.kv) };
+        let Some(mut reads) = self.query.map(Mutex::lock) else { return read(self.kv) };
         if let Some(result) = reads.results.get(&key) {
             return Ok(result.downcast_ref::<T>().expect("a key always has the same result type").clone());
         }

@@ -12,6 +12,7 @@ use std::{fmt::Debug, ops::Range};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use seams::meters::Distribution;
+use seams::saturating;
 
 pub use self::extent::Extent;
 pub use self::segments::{LogOptions, SegmentLog, recover_torn_write};
@@ -197,8 +198,7 @@ impl LogMetrics {
     fn record_batch(&mut self, batch: &LogBatch) {
         let entries = batch.ops().iter().filter(|op| matches!(op, LogOp::Put { .. })).count();
         self.batches += 1;
-        self.entries = self.entries.saturating_add(u64::try_from(entries).unwrap_or(u64::MAX));
-        self.payload_bytes =
-            self.payload_bytes.saturating_add(u64::try_from(batch.payload_bytes()).unwrap_or(u64::MAX));
+        self.entries = self.entries.saturating_add(saturating::to_u64(entries));
+        self.payload_bytes = self.payload_bytes.saturating_add(saturating::to_u64(batch.payload_bytes()));
     }
 }

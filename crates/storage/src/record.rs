@@ -4,6 +4,7 @@
 //! so an intact record that the disk returns from the wrong location is detected too.
 
 use bytes::Bytes;
+use seams::saturating;
 
 const TAG_BYTES: usize = 8;
 const CHECKSUM_BYTES: usize = 4;
@@ -52,7 +53,7 @@ pub fn seal_into(buffer: &mut Vec<u8>, tag: u64, payload: &[u8]) {
 
 /// Length of the payload in a frame of this length, in bytes.
 pub(crate) fn payload_bytes(sealed_bytes: u32) -> usize {
-    usize::try_from(sealed_bytes).unwrap_or(usize::MAX).saturating_sub(FRAME_BYTES)
+    saturating::to_usize(sealed_bytes).saturating_sub(FRAME_BYTES)
 }
 
 /// Returns the payload of a frame, if its checksum is valid and it has this tag.

@@ -12,6 +12,7 @@ use rocksdb::{
     Cache, DB, DBCompactionStyle, DBCompressionType, IngestExternalFileOptions, IteratorMode, Options, SstFileWriter,
 };
 use seams::files::SYNC_STEP_BYTES;
+use seams::saturating;
 use seams::scratch::ScratchDirectory;
 
 use crate::kv::{Expiries, KvOptions, RowExpiry, Table, filtered_blocks};
@@ -147,7 +148,7 @@ impl ScratchTable {
 /// Returns the cache size for this many rows: the base size, the rows' filters, and 20% more for filters that a
 /// compaction is replacing.
 fn cache_bytes(rows: u64) -> usize {
-    let filter_bytes = usize::try_from(rows / 8 * u64::from(FILTER_BITS)).unwrap_or(usize::MAX);
+    let filter_bytes = saturating::to_usize(rows / 8 * u64::from(FILTER_BITS));
     filter_bytes.saturating_add(filter_bytes / 5 + CACHE_BYTES_MIN).min(CACHE_BYTES_MAX)
 }
 

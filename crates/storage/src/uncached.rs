@@ -11,6 +11,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use rustix::fs::OFlags;
+use seams::saturating;
 
 /// Offsets, lengths and addresses of direct I/O are multiples of this. Every disk in use supports it.
 pub(crate) const BLOCK_BYTES: usize = 4096;
@@ -18,7 +19,7 @@ pub(crate) const BLOCK_BYTES: usize = 4096;
 /// Reads `length` bytes starting at `offset`, or fewer if the file ends first.
 pub(crate) fn read(path: &Path, offset: u64, length: usize) -> io::Result<Bytes> {
     let remaining_bytes = path.metadata()?.len().saturating_sub(offset);
-    let length = length.min(usize::try_from(remaining_bytes).unwrap_or(usize::MAX));
+    let length = length.min(saturating::to_usize(remaining_bytes));
     let blocks = length.next_multiple_of(BLOCK_BYTES);
     let mut memory = vec![0; blocks + BLOCK_BYTES];
     let aligned_start = memory.as_ptr().align_offset(BLOCK_BYTES);

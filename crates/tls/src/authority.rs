@@ -12,6 +12,7 @@ use rcgen::{
 };
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
+use seams::saturating;
 use time::OffsetDateTime;
 use webpki::EndEntityCert;
 
@@ -210,8 +211,7 @@ fn authority_params(key: &KeyPair) -> CertificateParams {
     let id: String = id.iter().take(CA_NAME_HASH_BYTES).map(|byte| format!("{byte:02x}")).collect();
     params.distinguished_name.push(DnType::CommonName, format!("Seriatim authority {id}"));
     let now = SystemTime::now();
-    (params.not_before, params.not_after) =
-        validity_period(now, now + DAY * u32::try_from(CA_VALIDITY_DAYS).unwrap_or(u32::MAX));
+    (params.not_before, params.not_after) = validity_period(now, now + DAY * saturating::to_u32(CA_VALIDITY_DAYS));
     params
 }
 

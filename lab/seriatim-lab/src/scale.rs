@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use seams::saturating;
 use serde::Serialize;
 
 use bench::report::Report;
@@ -91,7 +92,7 @@ pub fn sweep_steps(nodes: u8, validators: u8) -> Vec<ScaleStep> {
 #[must_use]
 pub fn offered_rate(percent: u32, committed: u64, duration: Duration) -> u32 {
     let rate = u128::from(committed) * u128::from(percent) * 10 / duration.as_millis().max(1);
-    u32::try_from(rate).unwrap_or(u32::MAX).max(1)
+    saturating::to_u32(rate).max(1)
 }
 
 impl ScaleReport {

@@ -15,6 +15,7 @@ use ledger::dependency::Dependencies;
 use ledger::effects::Effects;
 use ledger::{AssetType, Contract, Grant, Origin, OutputId, Party, Quantity, TransactionId};
 use proto::{Problem, ProblemKind};
+use seams::saturating;
 
 use tokio::time::sleep;
 
@@ -267,7 +268,7 @@ pub async fn measure_transaction_latency(
             let signed = signed.finish().map_err(TradeFault::from)?;
             let started_at = Instant::now();
             let outcome = if batched { submitter.submit(signed.clone()).await } else { client.submit(&signed).await };
-            histogram.saturating_record(u64::try_from(started_at.elapsed().as_micros()).unwrap_or(u64::MAX));
+            histogram.saturating_record(saturating::micros(started_at.elapsed()));
             outputs = committed_outputs(outcome, &signed)?;
             acknowledged.push(signed.id());
         }

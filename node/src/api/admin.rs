@@ -11,6 +11,7 @@ use ledger::entry::{ConfigurationChange, KEEP_HISTORY_MS_MIN};
 use proto::convert::Consistency;
 use proto::{Problem, ProblemKind};
 use seams::Address;
+use seams::saturating;
 use sequencer::{Leader, MemberFault, NodeId, RaftRole, Sequencer};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -164,7 +165,7 @@ impl Api {
     pub async fn set_history_retention(&self, keep: Option<Duration>) -> Result<String, Problem> {
         self.require_initialized()?;
         self.refuse_clock_leap()?;
-        let keep_ms = keep.map(|keep| u64::try_from(keep.as_millis()).unwrap_or(u64::MAX));
+        let keep_ms = keep.map(saturating::millis);
         if keep_ms.is_some_and(|keep| keep < KEEP_HISTORY_MS_MIN) {
             let shortest = humantime::format_duration(Duration::from_millis(KEEP_HISTORY_MS_MIN));
             return Err(Problem::bad_request("keep_ms", format!("is below {shortest}")));

@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use futures::future::join_all;
 use proto::{Problem, ProblemKind, wire};
+use seams::saturating;
 use seams::sync::Mutex;
 use service::health::HealthReport;
 use tokio::time::{Instant, timeout};
@@ -157,7 +158,7 @@ pub fn health_details(report: &HealthReport, identity: Option<&tls::Identity>) -
 /// A duration in milliseconds, as on the wire.
 #[must_use]
 pub fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+    saturating::millis(time)
 }
 
 #[cfg(test)]

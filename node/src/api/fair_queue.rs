@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use proto::{Problem, wire};
 use seams::meters::Counter;
+use seams::saturating;
 use seams::stages::Stage;
 use seams::sync::Mutex;
 use seams::traces::Arrival;
@@ -55,7 +56,7 @@ pub(super) struct FairQueue {
 }
 
 fn semaphore(pieces: u32) -> Semaphore {
-    Semaphore::new(usize::try_from(pieces).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS))
+    Semaphore::new(saturating::to_usize(pieces).min(Semaphore::MAX_PERMITS))
 }
 
 /// Whether the requester of a queue slot already has submissions in flight.
@@ -90,7 +91,7 @@ impl SlotPermits {
     /// Splits off the permits for one submission. If the slot is larger than the lane's capacity, its last submissions
     /// get only the remaining permits.
     pub(super) fn split_for(&mut self, submission: &wire::Submission) -> Option<Self> {
-        let pieces = usize::try_from(pieces(submission)).unwrap_or(usize::MAX);
+        let pieces = saturating::to_usize(pieces(submission));
         Some(Self { permit: self.permit.split(pieces.min(self.permit.num_permits()))?, lane: self.lane })
     }
 
@@ -133,7 +134,7 @@ impl FairQueue {
 
     /// Returns the number of pieces of unary requests that are waiting for permits.
     pub(super) fn waiting_pieces(&self) -> u64 {
-        u64::try_from(self.waiting_max.saturating_sub(self.waiting_permits.available_permits())).unwrap_or(u64::MAX)
+        saturating::to_u64(self.waiting_max.saturating_sub(self.waiting_permits.available_permits()))
     }
 
     /// Returns the counter of submissions refused because no permits were available.
@@ -179,7 +180,7 @@ impl FairQueue {
     pub(super) async fn acquire_bounded(&self, slot: &QueueSlot) -> Result<SlotPermits, Problem> {
         // Cap the weight so that a large group also fits in a short queue. The gateway enforces the exact transaction
         // limit.
-        let pieces = slot.pieces().min(u32::try_from(self.waiting_max).unwrap_or(u32::MAX));
+        let pieces = slot.pieces().min(saturating::to_u32(self.waiting_max));
         let _waiting =
             self.waiting_permits.try_acquire_many(pieces).map_err(|_full| Problem::overloaded(RETRY_AFTER))?;
         self.acquire(slot, RequestKind::Idle).await
@@ -215,8 +216,8 @@ pub(super) fn split_into_slots(request: wire::SubmitRequest, arrival: &Arrival) 
 /// Returns a submission's weight in pieces, capped at the lane's capacity.
 fn pieces(submission: &wire::Submission) -> u32 {
     let bytes = submission.transactions.iter().map(Bytes::len).fold(0, usize::saturating_add);
-    let by_bytes = u32::try_from(bytes.div_ceil(PIECE_BYTES)).unwrap_or(u32::MAX);
-    let by_count = u32::try_from(submission.transactions.len()).unwrap_or(u32::MAX);
+    let by_bytes = saturating::to_u32(bytes.div_ceil(PIECE_BYTES));
+    let by_count = saturating::to_u32(submission.transactions.len());
     by_bytes.max(by_count).clamp(1, BULK_PIECES_MAX)
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use ledger::governance::{ChangeFault, GovernanceStatus, SignedChange};
 use proto::convert::Consistency;
 use proto::{Problem, ProblemKind};
+use seams::saturating;
 use sequencer::MemberFault;
 use state::SIGNED_CHANGES_MAX;
 use tokio::time::Instant;
@@ -43,7 +44,7 @@ impl Api {
         self.await_freshness(consistency).await?;
         let status = self.governance_status()?;
         let Some(first) = first.map(|first| first.max(1)) else { return Ok((status, Vec::new())) };
-        let count = usize::try_from((status.changes + 1).saturating_sub(first)).unwrap_or(usize::MAX);
+        let count = saturating::to_usize((status.changes + 1).saturating_sub(first));
         Ok((
             status,
             self.read(&Reader::anonymous(), move |state| state.signed_changes(first, count.min(SIGNED_CHANGES_MAX)))

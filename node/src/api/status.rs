@@ -8,6 +8,7 @@ use ledger::{Limits, LogTime};
 use proto::convert::{Member, limits_to_wire};
 use proto::{Problem, wire};
 use seams::Clock as _;
+use seams::saturating;
 use sequencer::{RaftRole, Status};
 use state::{Incarnation, LedgerState};
 use validator::ValidatorState;
@@ -222,10 +223,8 @@ impl Api {
         let status = replica.sequencer().status();
         let state = replica.state();
         let disk = replica.disk_usage().await.map_err(faults::from_state_fault)?;
-        let round_trip = |(node, rtt): (u64, std::time::Duration)| wire::RoundTrip {
-            node,
-            micros: u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX),
-        };
+        let round_trip =
+            |(node, rtt): (u64, std::time::Duration)| wire::RoundTrip { node, micros: saturating::micros(rtt) };
         Ok(wire::NodeStatus {
             node: status.id,
             role: role_name(status.role).to_owned(),
@@ -242,7 +241,7 @@ impl Api {
             log_bytes: disk.log,
             ledger_bytes: disk.ledger,
             live_outputs: state.unspent_count(),
-            queued_transactions: u32::try_from(replica.gateway().queued_transactions()).unwrap_or(u32::MAX),
+            queued_transactions: saturating::to_u32(replica.gateway().queued_transactions()),
             health: self.health().to_string(),
             earliest_batch: state.earliest_batch(),
             earliest_evidence_batch: state.earliest_evidence_batch(),
@@ -302,7 +301,7 @@ impl Api {
             address: validator.address.as_str().to_owned(),
             key: validator.key.map(|key| key.as_bytes().to_vec().into()).unwrap_or_default(),
             state: validator_state(&validator.state),
-            in_flight: u32::try_from(validator.in_flight).unwrap_or(u32::MAX),
+            in_flight: saturating::to_u32(validator.in_flight),
             bundles: validator.served,
         });
         Ok(wire::ValidatorSetInfo {

@@ -14,6 +14,7 @@ use ledger::transaction::{ReceivedTransaction, SeenHead};
 use ledger::{Sequence, TransactionId};
 use proto::convert::{self, Decision, SubmissionResult};
 use proto::{Problem, ProblemKind, wire};
+use seams::saturating;
 use seams::traces::{Arrival, Span, SpanKind};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
@@ -174,7 +175,7 @@ impl Api {
         let (mut permits, ready) = match permits {
             Ok(permits) => (Some(permits), self.check_ready_to_submit()),
             Err(problem) => {
-                let count = u64::try_from(slot.submissions.len()).unwrap_or(u64::MAX);
+                let count = saturating::to_u64(slot.submissions.len());
                 if problem.kind == ProblemKind::RateLimited {
                     self.rate_limiter().count_refused(client, count);
                 } else {
@@ -222,7 +223,7 @@ impl Api {
         self.refuse_held_submission(members)?;
         let span = Span::entry("submission", SpanKind::Server, &slot.arrival.parent, slot.arrived_at);
         slot.arrival.call.into_iter().for_each(|call| span.name_call(call));
-        span.set("seriatim.node", || i64::try_from(replica.id()).unwrap_or(i64::MAX));
+        span.set("seriatim.node", || saturating::to_i64(replica.id()));
         span.past_until_now("admission", slot.arrived_at);
         let permits = permits.map(|permits| -> gateway::GatewayPermits { Box::new(permits) });
         replica.gateway().submit(lane, members.to_vec(), slot.deadline, span, permits).map_err(faults::from_refusal)

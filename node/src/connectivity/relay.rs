@@ -13,6 +13,7 @@ use std::time::Duration;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use futures::{FutureExt, TryFutureExt};
+use seams::saturating;
 use seams::{Address, BoxFuture, CallError, Duplex, Method, Transport};
 use sequencer::NodeId;
 
@@ -112,7 +113,7 @@ impl Transport for Connectivity {
             };
             self.0.peers.call_node(node, address, method, body, timeout).inspect_err(record).boxed()
         } else {
-            let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
+            let timeout_ms = saturating::millis(timeout);
             let request = RelayRequest { to: node, method: method.number(), timeout_ms, body: body.into() };
             self.clone().call_via_relay(hop, request, timeout).boxed()
         };

@@ -15,6 +15,7 @@ use ledger::{Limits, LogTime, RecordedOutcome, Rejection};
 use proto::convert::Decision;
 use proto::{Problem, ProblemKind};
 use seams::offload;
+use seams::saturating;
 use seams::stages::Stage;
 use seams::traces::{Span, SpanKind};
 use state::{AppliedEntry, EntryResult, LedgerState};
@@ -483,7 +484,7 @@ impl BundleDecisions {
             metrics.stages.response.record(pending.admitted_at.elapsed());
             pending.span.set("seriatim.outcome", || traced::outcome_label(&decisions));
             if let Some((batch, applied_at)) = self.applied {
-                pending.span.set("seriatim.batch", || i64::try_from(batch).unwrap_or(i64::MAX));
+                pending.span.set("seriatim.batch", || saturating::to_i64(batch));
                 pending.span.past_until_now("response", applied_at);
             }
             // the caller may have disconnected

@@ -15,6 +15,7 @@ use ledger::entry::{CertifiedBundle, ConfigurationChange, LogEntry, LogPayload};
 use ledger::governance::SignedChange;
 use ledger::identifier::append_canonical_bytes;
 use ledger::transaction::ReceivedTransaction;
+use seams::saturating;
 use seams::traces::{Parent, Span, SpanKind};
 use seams::{CallError, Method, Transport};
 use sequencer::{EntryId, Leader, MemberFault, Members, ProposeFault, Sequencer};
@@ -182,15 +183,13 @@ async fn propose(dependencies: &GatewayDependencies, request: ForwardRequest, de
     };
     // this span lasts until the leader has applied the entry
     let commit = Span::child("commit", SpanKind::Internal, &Parent::current());
-    commit.set("seriatim.node", || i64::try_from(sequencer.id()).unwrap_or(i64::MAX));
+    commit.set("seriatim.node", || saturating::to_i64(sequencer.id()));
     match sequencer.propose(entry, deadline).await {
         Ok(committed) => ForwardResponse::Ordered(committed.response.first() == Some(&1)),
         Err(ProposeFault::NotLeader { leader }) => {
             ForwardResponse::NotLeader(leader.map(|leader| leader.address.as_str().to_owned()))
         }
-        Err(ProposeFault::Overloaded { retry_after }) => {
-            ForwardResponse::Overloaded(u64::try_from(retry_after.as_millis()).unwrap_or(u64::MAX))
-        }
+        Err(ProposeFault::Overloaded { retry_after }) => ForwardResponse::Overloaded(saturating::millis(retry_after)),
         Err(fault @ ProposeFault::TooLarge { .. }) => ForwardResponse::Refused(fault.to_string()),
         Err(ProposeFault::Unknown(reason)) => ForwardResponse::Unknown(reason),
     }

@@ -5,6 +5,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use seams::saturating;
+
 /// The maximum time that a small bundle waits for more submissions.
 pub(super) const PAUSE_MAX: Duration = Duration::from_millis(25);
 /// A small bundle may always wait this long for the previous bundle, which is enough on a local network.
@@ -32,7 +34,7 @@ pub(super) struct BundleLinger {
 impl BundleLinger {
     /// Records the ordering time of one bundle.
     pub(super) fn record(&self, latency: Duration) {
-        let latency = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX).max(1);
+        let latency = saturating::micros(latency).max(1);
         // Concurrent updates may lose a sample, which is harmless.
         let minimum = match self.minimum_micros.load(Ordering::Relaxed) {
             0 => latency,

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proto::convert::Decision;
+use seams::saturating;
 use seams::traces::{Span, SpanKind};
 use tokio::time::{Instant, timeout};
 
@@ -39,7 +40,7 @@ pub(super) fn start_bundle_span(submissions: &[PendingSubmission]) -> Span {
         pending.span.link(&bundle.parent());
         pending.span.past("queueing", pending.admitted_at, closed);
     }
-    bundle.set("seriatim.submissions", || count_attribute(submissions.len()));
+    bundle.set("seriatim.submissions", || saturating::to_i64(submissions.len()));
     bundle
 }
 
@@ -52,7 +53,7 @@ pub(super) fn await_attestation(gateway: &Gateway, bundle: &Span, batch: u64) {
     let span = Span::child("attestation", SpanKind::Internal, &bundle.parent());
     let gateway = gateway.clone();
     drop(seams::tasks::spawn(async move {
-        span.set("seriatim.batch", || i64::try_from(batch).unwrap_or(i64::MAX));
+        span.set("seriatim.batch", || saturating::to_i64(batch));
         let attested = timeout(ATTESTATION_TIMEOUT, wait_until_attested(&gateway, batch)).await == Ok(true);
         span.set("seriatim.attested", || attested);
         drop(permit);
@@ -83,8 +84,4 @@ pub(super) fn outcome_label(decisions: &[Decision]) -> &'static str {
     } else {
         "rejected"
     }
-}
-
-fn count_attribute(length: usize) -> i64 {
-    i64::try_from(length).unwrap_or(i64::MAX)
 }

@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use injected_bugs::{InjectedBug, is_injected};
+use seams::saturating;
 
 use super::GatewayOptions;
 use super::linger::PAUSE_MIN;
@@ -74,7 +75,7 @@ impl Window {
 /// The pieces that the gateway's queue can hold beyond the base limits.
 fn spare_queue_pieces(options: &GatewayOptions) -> usize {
     let queue = options.queued_transactions_max.min(options.queued_bytes_max / PIECE_BYTES);
-    queue.saturating_sub(usize::try_from(BULK_PIECES_MAX + LIGHT_PIECES_MAX).unwrap_or(usize::MAX))
+    queue.saturating_sub(saturating::to_usize(BULK_PIECES_MAX + LIGHT_PIECES_MAX))
 }
 
 #[cfg(test)]

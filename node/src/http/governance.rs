@@ -5,6 +5,7 @@ use axum::extract::State;
 use json::governance::{GovernanceView, SignedChangesView, SubmittedChangeView};
 use proto::{Problem, convert};
 use rest::{QueryParameters, json_body};
+use seams::saturating;
 use serde::Deserialize;
 use utoipa::{IntoParams, ToSchema};
 
@@ -43,7 +44,7 @@ pub(super) async fn signed_changes(
 ) -> JsonResult {
     let first = query.from.max(1);
     let (status, changes) = api.governance(Some(first), parse_consistency(query.consistency)?).await?;
-    let next = first.saturating_add(u64::try_from(changes.len()).unwrap_or(u64::MAX));
+    let next = first.saturating_add(saturating::to_u64(changes.len()));
     let changes = changes.iter().map(Into::into).collect();
     respond(SignedChangesView { first, changes, next: (next <= status.changes).then_some(next) })
 }

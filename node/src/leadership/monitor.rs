@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use injected_bugs::{InjectedBug, is_injected};
+use seams::saturating;
 use sequencer::{Backlog, NodeId, RaftRole, SnapshotProgress, Status};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -198,8 +199,7 @@ impl LogProgress {
     /// Records a sample of the log, and returns the work that has waited longest for a commit or a sync.
     fn sample(&mut self, status: &Status, backlog: Backlog) -> PendingWork {
         self.now += SAMPLE_INTERVAL;
-        let (committed, bytes) =
-            (status.committed.map(|id| id.index), u32::try_from(backlog.bytes).unwrap_or(u32::MAX));
+        let (committed, bytes) = (status.committed.map(|id| id.index), saturating::to_u32(backlog.bytes));
         if std::mem::replace(&mut self.committed, committed) != committed {
             self.committed_at = self.now;
         }

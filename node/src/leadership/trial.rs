@@ -9,6 +9,7 @@ use std::time::Duration;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use futures::future::{join, join_all};
+use seams::saturating;
 use seams::{Method, Transport};
 use sequencer::NodeId;
 use tokio::time::timeout;
@@ -47,7 +48,7 @@ impl WaitReport {
         let (time, bytes) = replica.gateway().deliveries().undelivered();
         Self {
             undelivered_ms: millis(time),
-            undelivered_bytes: u32::try_from(bytes).unwrap_or(u32::MAX),
+            undelivered_bytes: saturating::to_u32(bytes),
             disconnected_ms: millis(replica.connectivity().unreachable_for(leader)),
             is_sending: replica.link_activity().is_active(),
         }
@@ -117,5 +118,5 @@ async fn call(replica: &Replica, node: NodeId, request: Bytes, time_limit: Durat
 }
 
 fn millis(time: Duration) -> u32 {
-    u32::try_from(time.as_millis()).unwrap_or(u32::MAX)
+    saturating::to_u32(time.as_millis())
 }

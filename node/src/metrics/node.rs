@@ -7,6 +7,7 @@ use ledger::Head;
 use ledger::governance::GovernanceStatus;
 use proto::wire;
 use seams::meters::{Counter, Distribution};
+use seams::saturating;
 use sequencer::{RaftRole, SequencerMetrics, Status};
 use service::metrics::{Labels, Metrics, MetricsWriter, count};
 use state::{OverlayMetrics, ProofProgress, ProverProgress};
@@ -338,7 +339,7 @@ impl RunningMetrics {
         let OverlayMetrics { rows, bytes, memory_percent, flush_times } = self.overlay;
         writer.gauge("overlay_rows", "Rows changed in memory since the last flush began", count(rows))?;
         writer.bytes_gauge("overlay", "Bytes of batches in memory since the last flush began", count(bytes))?;
-        let ratio = |percent: usize| f64::from(u32::try_from(percent).unwrap_or(u32::MAX)) / 100.0;
+        let ratio = |percent: usize| f64::from(saturating::to_u32(percent)) / 100.0;
         let help = "Unflushed changes relative to the flush threshold; at 2.2 the node stops applying entries";
         writer.ratio_gauge("overlay_fill", help, ratio(memory_percent))?;
         let (filter_bytes, built_percent) = self.filter_size;

@@ -17,6 +17,7 @@ use futures::{Stream, StreamExt};
 use injected_bugs::{InjectedBug, is_injected};
 use proto::wire::ConnectionProgress;
 use proto::wire::internal_client::InternalClient;
+use seams::saturating;
 use seams::sync::Mutex;
 use seams::{CallError, Duplex};
 use service::connections::Caller;
@@ -145,7 +146,7 @@ fn received_bytes(caller: Caller) -> impl Stream<Item = u64> {
     let mut counted = caller.received_bytes();
     ticks(REPORT_INTERVAL).map(move |()| {
         let received = caller.received_bytes();
-        u64::try_from(received.wrapping_sub(std::mem::replace(&mut counted, received))).unwrap_or(u64::MAX)
+        saturating::to_u64(received.wrapping_sub(std::mem::replace(&mut counted, received)))
     })
 }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use seams::CallError;
+use seams::saturating;
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::{Code, ConnectError, Status};
 
@@ -20,7 +21,7 @@ pub(super) fn to_status(error: CallError) -> Status {
             let metadata = status.metadata_mut();
             metadata.insert(CODE_KEY, MetadataValue::from(code));
             if let Some(pause) = retry_after {
-                metadata.insert(RETRY_KEY, MetadataValue::from(u64::try_from(pause.as_millis()).unwrap_or(u64::MAX)));
+                metadata.insert(RETRY_KEY, MetadataValue::from(saturating::millis(pause)));
             }
             status
         }
@@ -34,7 +35,7 @@ pub(super) fn to_status(error: CallError) -> Status {
 pub(super) fn from_status(status: &Status) -> CallError {
     if let Some(code) = metadata_number(status.metadata(), CODE_KEY) {
         let retry_after = metadata_number(status.metadata(), RETRY_KEY).map(Duration::from_millis);
-        let code = u16::try_from(code).unwrap_or(u16::MAX);
+        let code = saturating::to_u16(code);
         return CallError::Refused { code, message: status.message().to_owned(), retry_after };
     }
     if was_never_sent(status) {

@@ -7,6 +7,7 @@ use futures::StreamExt;
 use futures::stream::{FuturesOrdered, FuturesUnordered};
 use ledger::Hash;
 use seams::priority::Priority;
+use seams::saturating;
 use seams::{Address, offload};
 use sequencer::{Applied, NodeId, TransferWindow};
 use state::{ChunkEntry, ChunkList, LedgerState, StateFault, StateImport, StatePart, part_hash};
@@ -160,7 +161,7 @@ impl Fetcher {
         (index, part, number): (u64, StatePart, u64),
         entry: &ChunkEntry,
     ) -> Option<Vec<u8>> {
-        let (length, mut chunk) = (|bytes: &[u8]| u64::try_from(bytes.len()).unwrap_or(u64::MAX), Vec::new());
+        let (length, mut chunk) = (|bytes: &[u8]| saturating::to_u64(bytes.len()), Vec::new());
         while length(&chunk) < entry.length.min(CHUNK_BYTES_MAX) {
             match self
                 .send_request(*node, address, StateRequest::Chunk { index, part, number, offset: length(&chunk) })

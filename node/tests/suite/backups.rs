@@ -340,7 +340,7 @@ async fn a_failed_write_and_a_locked_scratch_directory_are_reported() {
     write_backup(&backup_dir, sent).unwrap();
     let backup = Backup::open(&backup_dir).unwrap();
     let held = fs::File::open(&backup_dir).unwrap();
-    held.lock();
+    held.lock().unwrap();
     assert_eq!(backup.verify(None, None, &no_progress).unwrap_err().name(), "ScratchInUse");
     backup.verify(Some(&directory.path().join("scratch")), None, &no_progress).unwrap();
     drop(held);

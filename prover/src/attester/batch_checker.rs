@@ -21,6 +21,7 @@ use futures::executor::block_on;
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::batch::BatchRecord;
 use ledger::{Hash, Head, LogTime};
+use seams::saturating;
 use seams::stages::Stage;
 use seams::{Entropy, next_u64};
 use tokio::sync::mpsc;
@@ -461,7 +462,7 @@ impl BatchChecker {
         checked.after = chunks.last().map_or(before, |last| last.chunk().after);
         let started_at = Instant::now();
         let replayed = chunks.iter().try_for_each(|chunk| replay.accept_collected(chunk).map(drop));
-        checked.statistics.total_us = u64::try_from(started_at.elapsed().as_micros()).unwrap_or(u64::MAX);
+        checked.statistics.total_us = saturating::micros(started_at.elapsed());
         let (audit_every, is_accepted) = (self.settings.audit_every, replayed.is_ok());
         let solving = self.workers.solve(move || {
             let all: Vec<&Chunk> = chunks.iter().map(Collected::chunk).collect();
@@ -507,9 +508,9 @@ impl BatchChecker {
 
     /// Writes a checkpoint if one is due. The schedule keeps checkpoints a small share of the total work.
     fn checkpoint_if_due(&mut self, record: &BatchRecord) {
-        self.transactions_since_checkpoint += u64::try_from(record.records.len()).unwrap_or(u64::MAX);
+        self.transactions_since_checkpoint += saturating::to_u64(record.records.len());
         let Some(replay) = &self.replay else { return };
-        let resident_transactions = u64::try_from(replay.counts().1).unwrap_or(u64::MAX);
+        let resident_transactions = saturating::to_u64(replay.counts().1);
         let retained = replay.first_kept_batch()..record.head.batch;
         // A checkpoint is smallest right after history has moved to the archive.
         if std::mem::replace(&mut self.checkpoint_archive_moves, replay.archive_moves()) != replay.archive_moves()
@@ -623,7 +624,7 @@ impl BatchChecker {
     }
 
     fn publish_metrics(&self) {
-        let count = |length: usize| u64::try_from(length).unwrap_or(u64::MAX);
+        let count = |length: usize| saturating::to_u64(length);
         let (unspent, transactions) = self.replay.as_ref().map(Replay::counts).unwrap_or_default();
         self.shared.update(|metrics| {
             metrics.patterns = count(self.prover.cache().len());

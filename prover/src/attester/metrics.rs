@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use checker::attestation::ProofStatistics;
 use ledger::Head;
+use seams::saturating;
 use seams::sync::Mutex;
 
 /// The number of recent batches whose attestation lag is retained.
@@ -77,7 +78,7 @@ impl ProverState {
         let percentile = |percent: usize| {
             let index = lags.len().saturating_sub(1) * percent / 100;
             // lags are a few hours at most, so 32 bits are enough
-            lags.get(index).map_or(0.0, |lag| f64::from(u32::try_from(*lag).unwrap_or(u32::MAX)))
+            lags.get(index).map_or(0.0, |lag| f64::from(saturating::to_u32(*lag)))
         };
         AttesterMetrics { lag_ms: [percentile(50), percentile(99), percentile(100)], ..inner.metrics.clone() }
     }

@@ -24,6 +24,7 @@ use std::time::Duration;
 use ledger::Party;
 use ledger::certificate::ValidatorSet;
 use seams::Address;
+use seams::saturating;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
@@ -459,7 +460,7 @@ impl Roster {
             Lease::Configured | Lease::Standby => None,
             Lease::Announced { unix_ms, .. } => Some(unix_ms),
         });
-        let lease_ms = u64::try_from(options.announcement_lease.as_millis()).unwrap_or(u64::MAX);
+        let lease_ms = saturating::millis(options.announcement_lease);
         if announced.max().is_some_and(|newest| unix_ms.saturating_add(lease_ms) < newest) {
             return Err(AnnouncementFault::Stale(validator));
         }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use seams::saturating;
 use tokio::time::{Instant, sleep};
 
 use super::LiveNemesis;
@@ -29,7 +30,7 @@ impl LiveNemesis<'_> {
         } else {
             sleep(duration_min).await;
         }
-        Duration::from_millis(u64::try_from(started_at.elapsed().as_millis()).unwrap_or(u64::MAX))
+        Duration::from_millis(saturating::millis(started_at.elapsed()))
     }
 
     fn must_be_available(&self, impaired: &[usize]) -> bool {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use desk_engine::{EngineError, SettlementStatus, SettlementView};
 use ledger::{EventKind, Rejection};
+use seams::saturating;
 use seams::sync::Mutex;
 use serde_json::Value;
 
@@ -322,7 +323,7 @@ impl Auditor {
 
 impl Attempt {
     fn number(&self) -> u64 {
-        u64::try_from(self.index).unwrap_or(u64::MAX)
+        saturating::to_u64(self.index)
     }
 
     const fn can_cause(&self, kind: EventKind) -> bool {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use ledger::entry::KEEP_HISTORY_MS_MIN;
 use ledger::protocol::Protocol;
+use seams::saturating;
 use state::FlushSize;
 use tokio::time::{sleep, timeout};
 
@@ -138,7 +139,7 @@ pub(super) fn draw_cluster(world: &Simulation) -> ClusterOptions {
         clock_skew: Duration::from_millis(500),
         log_bytes_max: world.between(32..=128) * 1024,
         flush_size: FlushSize {
-            rows: usize::try_from(world.between(50..=2_000)).unwrap_or(usize::MAX),
+            rows: saturating::to_usize(world.between(50..=2_000)),
             bytes: usize::MAX,
             entries: usize::MAX,
         },

@@ -10,6 +10,7 @@ use ledger::batch::BatchRecord;
 use ledger::coverage::BatchSet;
 use ledger::merkle::assembly::{self, Subtree, SubtreeHashes};
 use ledger::merkle::empty_root;
+use seams::saturating;
 
 use super::ArchivedTransaction;
 use crate::index::{Frontiers, IndexEntry, IndexRun, KeyPage, SearchKey, frontiers_path};
@@ -240,7 +241,7 @@ impl Catalog {
             let Some(mut frontier) = frontier else { continue };
             for entry in entries {
                 let object = self.object(entry.batch_range).await?;
-                let overlap = usize::try_from(frontier.size().saturating_sub(entry.size_before)).unwrap_or(usize::MAX);
+                let overlap = saturating::to_usize(frontier.size().saturating_sub(entry.size_before));
                 assembly::extend(&mut frontier, object.leaves().skip(overlap), |subtree, hash| {
                     if requested.contains(&subtree) && subtree.leaves().is_some_and(|leaves| leaves.start >= known_from)
                     {

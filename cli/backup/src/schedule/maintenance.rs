@@ -9,6 +9,7 @@ use ledger::coverage::BatchSet;
 use ledger::merkle::{MerkleFrontier, assembly};
 use proto::convert::{batch_ranges, batch_set};
 use proto::{ProblemKind, wire};
+use seams::saturating;
 use tokio::time::{Instant, timeout};
 
 use super::BackupJob;
@@ -48,7 +49,7 @@ impl<N: BackupNode> BackupJob<N> {
         let (started, newest) = (Instant::now(), self.metrics.borrow().last_batch);
         let mut log = self.refresh_contents(newest).await?;
         // time spent waiting for failed storage says nothing about the cost of the next listing
-        let listing_time = started.elapsed().min(Duration::from_millis(u64::try_from(log.len()).unwrap_or(u64::MAX)));
+        let listing_time = started.elapsed().min(Duration::from_millis(saturating::to_u64(log.len())));
         let missing = self.repository.missing_batches(&self.plan, &log, newest, self.clock.unix_millis()).await?;
         let mut still_missing = missing.clone();
         let backfilled = self.backfill(&mut still_missing).await;

@@ -1,5 +1,7 @@
 //! The HTML report of one benchmark run.
 
+use seams::saturating;
+
 use super::Page;
 use super::chart::{Chart, ChartLine};
 use crate::report::{Latency, ProcessMetrics, ProcessSample, Report, SecondMetrics, u64_to_f64};
@@ -91,7 +93,7 @@ fn format_latency(latency: &Latency) -> String {
 
 fn charts(report: &Report) -> [Chart; 5] {
     let timeline = |name: &str, value: &dyn Fn(&SecondMetrics) -> f64| {
-        let middle = |second: usize| u64_to_f64(u64::try_from(second).unwrap_or(u64::MAX)) + 0.5;
+        let middle = |second: usize| u64_to_f64(saturating::to_u64(second)) + 0.5;
         let points = report.timeline.iter().enumerate().map(|(second, metrics)| (middle(second), value(metrics)));
         ChartLine::new(name, points.collect())
     };

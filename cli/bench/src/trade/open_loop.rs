@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use seams::saturating;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep_until};
 
@@ -38,7 +39,7 @@ pub(super) async fn run(
         .into_iter()
         .zip(trade_contexts.iter().cycle())
         .map(|(pair, trade_context)| AssignedPair { pair, trade_context: Arc::clone(trade_context) });
-    let settlements_per_arrival = u64::try_from(first.settlements_per_transaction).unwrap_or(u64::MAX);
+    let settlements_per_arrival = saturating::to_u64(first.settlements_per_transaction);
     let pool = WorkerPool::new(assigned, ARRIVAL_WAIT_MAX);
     let mut dispatcher =
         Dispatcher { pool, running: JoinSet::new(), meter: Arc::clone(&first.meter), settlements_per_arrival, summary };

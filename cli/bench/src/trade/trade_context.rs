@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use client::{Client, Outcome, SignedTransaction, Submitter, TransactionBuilder};
 use ledger::view::LiveOutput;
 use ledger::{AssetType, Leg, Quantity, Terms, TransactionId};
+use seams::saturating;
 use tokio::time::{Duration, Instant, sleep};
 
 use super::{SettlementSteps, TradeFault, TradeOptions};
@@ -138,7 +139,7 @@ impl TradeContext {
         let received: Vec<LiveOutput> = self.positions(&outputs, proposer, requested_asset).collect();
         proposer.positions[requested_asset].extend(received);
         pair.rounds = pair.rounds.wrapping_add(1);
-        self.meter.record_settlements(u64::try_from(self.settlements_per_transaction).unwrap_or(u64::MAX), started_at);
+        self.meter.record_settlements(saturating::to_u64(self.settlements_per_transaction), started_at);
         Ok(())
     }
 

@@ -7,6 +7,7 @@ use std::time::SystemTime;
 use client::Key;
 use ledger::Party;
 use seams::OsEntropy;
+use seams::saturating;
 use tls::Role;
 
 use super::LocalCluster;
@@ -80,7 +81,7 @@ impl LocalCluster {
             }
             arguments.extend(extra.iter().cloned());
             let name = format!("node-{node_id}");
-            arguments.extend(self.tls_arguments(Role::Node(u64::try_from(node_id).unwrap_or(u64::MAX)), &name)?);
+            arguments.extend(self.tls_arguments(Role::Node(saturating::to_u64(node_id)), &name)?);
             self.nodes.push(self.new_process(name, arguments, grpc, http));
         }
         Ok(())

@@ -10,6 +10,7 @@ use client::Access;
 use futures::future::join_all;
 use ledger::{ClusterId, Head};
 use proto::wire;
+use seams::saturating;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use super::status::request_node_status;
@@ -128,7 +129,7 @@ impl ClusterView {
         };
         self.members = members;
         if let Some((sampled_at, size)) = self.last_size.replace((Instant::now(), head.size.get())) {
-            let millis = u64::try_from(sampled_at.elapsed().as_millis()).unwrap_or(u64::MAX).max(1);
+            let millis = saturating::millis(sampled_at.elapsed()).max(1);
             self.rates.push_back((head.size.get().saturating_sub(size) * 1_000 + millis / 2) / millis);
             self.rates.drain(..self.rates.len().saturating_sub(RATE_SAMPLES_MAX));
         }

@@ -13,6 +13,7 @@ use client::{
 };
 use ledger::view::LiveOutput;
 use ledger::{AssetType, Command, Contract, Leg, LogTime, Party, Quantity, SettlementReference, Terms, TermsId};
+use seams::saturating;
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 
@@ -322,7 +323,7 @@ impl WalletSession {
             None => Terms { legs, nonce: self.client.nonce() },
         };
         let expires_at = match expires_in {
-            Some(time) => self.client.now().plus_millis(u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
+            Some(time) => self.client.now().plus_millis(saturating::millis(time)),
             None if self.request_file.is_some() => {
                 self.client.context().await?.valid_until.plus_millis(PROPOSAL_VALIDITY_MS)
             }

@@ -19,6 +19,7 @@ use client::{
 };
 use ledger::policy::{Authorization, AuthorizationFault, KeySignatures};
 use ledger::{Leg, Rejection, SettlementReference, Terms};
+use seams::saturating;
 use seams::shell;
 use serde_json::json;
 use tokio::task::spawn_blocking;
@@ -160,7 +161,8 @@ impl WalletSession {
         }
         self.require_unexpired(offer)?;
         self.check_offer_keys(&signed).await?;
-        let latest = self.client.now().plus_millis(millis(expires_within).saturating_add(CLOCK_SKEW_MS_MAX));
+        let latest =
+            self.client.now().plus_millis(saturating::millis(expires_within).saturating_add(CLOCK_SKEW_MS_MAX));
         if valid_until > latest {
             let fault = anyhow::Error::new(SwapFault::ValidTooLong { valid_until, latest });
             return Err(fault.context(format!(
@@ -483,7 +485,7 @@ fn preserve_reference(
 fn validity_ms(expires_in: Option<Duration>, context: &Context) -> anyhow::Result<u64> {
     // Use half of the ledger's maximum, which leaves the other half for clock skew.
     let validity_max = context.limits.validity_ms_max / 2;
-    match expires_in.map(millis) {
+    match expires_in.map(saturating::millis) {
         None => Ok(DEFAULT_OFFER_VALIDITY_MS.min(validity_max)),
         Some(0) => bail!("--expires-in 0: the offer would expire at once and could never settle"),
         Some(requested_ms) if requested_ms <= validity_max => Ok(requested_ms),
@@ -494,8 +496,4 @@ fn validity_ms(expires_in: Option<Duration>, context: &Context) -> anyhow::Resul
             )
         }
     }
-}
-
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

@@ -5,6 +5,7 @@ use ledger::identifier::canonical_bytes;
 use proto::convert::{self, Consistency};
 use proto::{Problem, ProblemKind, wire};
 use seams::compiled_once;
+use seams::saturating;
 
 use super::{Client, invalid_response};
 
@@ -34,7 +35,7 @@ impl Client {
         loop {
             let (status, page) = self.governance_page(Some(next), consistency).await?;
             let is_empty = page.is_empty();
-            next = next.saturating_add(u64::try_from(page.len()).unwrap_or(u64::MAX));
+            next = next.saturating_add(saturating::to_u64(page.len()));
             changes.extend(page);
             if next > status.changes {
                 return Ok((status, changes));

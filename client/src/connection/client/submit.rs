@@ -2,6 +2,7 @@
 //! deadline passes.
 
 use seams::compiled_once;
+use seams::saturating;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -229,5 +230,5 @@ pub(crate) fn single_outcome(outcomes: Vec<Outcome>) -> Outcome {
 
 /// Converts a timeout to whole milliseconds. The result is at least 1, because 0 selects the node's default timeout.
 pub(crate) fn timeout_millis(time: Duration) -> u32 {
-    u32::try_from(time.as_millis()).unwrap_or(u32::MAX).max(1)
+    saturating::to_u32(time.as_millis()).max(1)
 }

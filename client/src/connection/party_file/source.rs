@@ -133,7 +133,7 @@ impl HsmName {
     /// the quorum.
     fn problem(&self, fault: &pkcs11::Fault) -> Problem {
         static REPORTED_TOKENS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-        let is_first = || REPORTED_TOKENS.lock().is_ok_and(|mut tokens| tokens.insert(self.token.clone()));
+        let is_first = || REPORTED_TOKENS.lock().insert(self.token.clone());
         if fault.is_rejected_pin() && (is_first() || *fault == pkcs11::Fault::WrongPin) {
             match tracing::enabled!(tracing::Level::WARN) {
                 true => tracing::warn!("{}: {fault}", self.token),

@@ -28,6 +28,7 @@ use ledger::view::LiveOutput;
 use ledger::{AssetType, Limits, LogTime, OutputId};
 use proto::Problem;
 use seams::compiled_once;
+use seams::saturating;
 use seams::sync::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -362,5 +363,5 @@ impl Engine {
 }
 
 fn to_u64(number: usize) -> u64 {
-    u64::try_from(number).unwrap_or(u64::MAX)
+    saturating::to_u64(number)
 }

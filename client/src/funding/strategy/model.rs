@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use ledger::transaction::ReceivedTransaction;
 use ledger::{Command, Intent, TermsAction};
+use seams::saturating;
 
 /// The maximum number of CPUs in a cost model.
 const CPUS_MAX: usize = 1_024;
@@ -81,24 +82,20 @@ impl CostModel {
     /// Latency of a transaction with this many settlements on an idle ledger.
     #[must_use]
     pub fn latency(&self, settlements: usize) -> Duration {
-        self.latency_fixed.saturating_add(self.latency_per_settlement.saturating_mul(to_u32(settlements)))
+        self.latency_fixed.saturating_add(self.latency_per_settlement.saturating_mul(saturating::to_u32(settlements)))
     }
 
     /// Returns the CPU time of a transaction with this many settlements.
     #[must_use]
     pub fn work(&self, settlements: usize) -> Duration {
-        self.work_fixed.saturating_add(self.work_per_settlement.saturating_mul(to_u32(settlements)))
+        self.work_fixed.saturating_add(self.work_per_settlement.saturating_mul(saturating::to_u32(settlements)))
     }
 
     /// Returns the throughput of all CPUs together, for transactions with this many settlements.
     #[must_use]
     pub fn transactions_per_second(&self, settlements: usize) -> f64 {
-        f64::from(to_u32(self.processors)) / self.work(settlements).as_secs_f64()
+        f64::from(saturating::to_u32(self.processors)) / self.work(settlements).as_secs_f64()
     }
-}
-
-fn to_u32(number: usize) -> u32 {
-    u32::try_from(number).unwrap_or(u32::MAX)
 }
 
 impl FromStr for CostModel {
@@ -118,7 +115,7 @@ impl FromStr for CostModel {
             let value: u32 = value.parse().map_err(|_digits| fault())?;
             match name {
                 "processors" if value > 0 => {
-                    model.processors = usize::try_from(value).unwrap_or(usize::MAX);
+                    model.processors = saturating::to_usize(value);
                 }
                 "slowdown" if (1..=SLOWDOWN_MAX).contains(&value) => slowdown = value,
                 _ => return Err(fault()),

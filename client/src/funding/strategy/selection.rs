@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use ledger::view::LiveOutput;
 use ledger::{AssetType, OutputId, Quantity};
 use seams::Entropy;
+use seams::saturating;
 
 use super::funds::{Funds, difference, quantity_of, sum};
 use super::request::{PendingRequest, QueueKind};
@@ -474,7 +475,7 @@ impl SizedPool {
         if piece <= 0 {
             return Vec::new();
         }
-        let affordable = usize::try_from(change.minor_units() / piece).unwrap_or(usize::MAX);
+        let affordable = saturating::to_usize(change.minor_units() / piece);
         // leave at least one pool position's worth for the remainder
         let count = missing.min(affordable.saturating_sub(1)).min(SPLIT_OUTPUTS_MAX);
         vec![(*asset, Quantity::new(piece)); count]

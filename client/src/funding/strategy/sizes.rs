@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 
 use hdrhistogram::Histogram;
 use ledger::Quantity;
+use seams::saturating;
 
 /// The number of requests recorded in each histogram generation.
 const REQUESTS_PER_GENERATION: u64 = 256;
@@ -33,7 +34,7 @@ impl SizeEstimate {
 
     /// Counts the size of a request. Sizes beyond 64 bits count as the largest 64-bit number.
     pub(super) fn observe(&mut self, size: Quantity) {
-        let units = u64::try_from(size.minor_units().max(0)).unwrap_or(u64::MAX);
+        let units = saturating::to_u64(size.minor_units().max(0));
         if self.generations.back().is_none_or(|newest| newest.len() >= REQUESTS_PER_GENERATION) {
             self.generations.push_back(new_histogram());
             if self.generations.len() > GENERATIONS_MAX {

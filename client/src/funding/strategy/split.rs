@@ -14,6 +14,7 @@ use ledger::view::LiveOutput;
 use ledger::{AssetType, Limits, Quantity};
 use proto::Problem;
 use seams::compiled_once;
+use seams::saturating;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -416,7 +417,7 @@ impl SplitTree {
                 item.respond_failed(fault.clone());
             }
         }
-        self.sender.metrics.lock().retries += u64::try_from(retried.len()).unwrap_or(u64::MAX);
+        self.sender.metrics.lock().retries += saturating::to_u64(retried.len());
         retried
     }
 }

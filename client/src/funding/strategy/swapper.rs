@@ -14,6 +14,7 @@ use std::time::Duration;
 use ledger::{Leg, Limits, LogTime, Party, SettlementReference, Terms};
 use proto::convert::Consistency;
 use proto::{Problem, ProblemKind};
+use seams::saturating;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -72,7 +73,7 @@ impl SwapOptions {
 
     /// The latest expiry that the party accepts from a counterparty.
     pub(crate) fn latest_expiry(&self, now: LogTime) -> LogTime {
-        let latest = now.plus_millis(millis(self.validity).saturating_add(CLOCK_SKEW_MS_MAX));
+        let latest = now.plus_millis(saturating::millis(self.validity).saturating_add(CLOCK_SKEW_MS_MAX));
         self.not_after.map_or(latest, |not_after| not_after.min(latest))
     }
 }
@@ -134,7 +135,7 @@ impl Swapper {
         let reservation = self.reserve_for_swap(&terms, options, options.validity).await?;
         let context = self.sender.client.context().await?;
         // half of the ledger's maximum, as for any transaction
-        let validity = millis(options.validity).min(context.limits.validity_ms_max / 2);
+        let validity = saturating::millis(options.validity).min(context.limits.validity_ms_max / 2);
         let now = self.sender.client.now();
         let context = Context { valid_until: now.plus_millis(validity), ..context }.not_after(options.not_after);
         let validity = context.valid_until.unix_millis().saturating_sub(now.unix_millis());
@@ -236,7 +237,10 @@ impl Swapper {
         validity: Duration,
     ) -> Result<FundsReservation, Unsettled> {
         // a payment that needs the rest of a shard waits for the swap, which must therefore end before the payment's timeout
-        let claim = match (self.limits_claims, millis(validity) <= millis(DEFAULT_OFFER_VALIDITY) + CLOCK_SKEW_MS_MAX) {
+        let claim = match (
+            self.limits_claims,
+            saturating::millis(validity) <= saturating::millis(DEFAULT_OFFER_VALIDITY) + CLOCK_SKEW_MS_MAX,
+        ) {
             (false, _) => ClaimMode::Any,
             (true, true) => ClaimMode::Shard,
             (true, false) => ClaimMode::Exact,
@@ -431,8 +435,4 @@ pub(super) fn outcome_to_result(outcome: Outcome) -> Result<Settled, Unsettled> 
         Outcome::Refused { problem } => Err(Unsettled::Refused(problem)),
         Outcome::Unknown { token, problem } => Err(Unsettled::Unknown { token: Box::new(token), problem }),
     }
-}
-
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

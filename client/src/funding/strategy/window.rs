@@ -109,6 +109,9 @@ impl CongestionWindow {
 
 #[cfg(test)]
 mod tests {
+
+    use seams::saturating;
+
     use super::*;
 
     const MILLI: Duration = Duration::from_millis(1);
@@ -121,7 +124,7 @@ mod tests {
         window.record_completion(batch, 1, min_latency, now);
         let round = |_| {
             let open = window.limit();
-            let number = u32::try_from(open).unwrap_or(u32::MAX);
+            let number = saturating::to_u32(open);
             let queueing_delay = Duration::from_secs(1) * number / per_second;
             for _ in 0..open {
                 now += queueing_delay.max(min_latency) / number;

@@ -9,6 +9,7 @@ use ledger::{
     AssetType, Body, Contract, Intent, Limits, Movements, Note, Party, Quantity, ReferenceTarget, Rejection, Terms,
     TermsAction,
 };
+use seams::saturating;
 
 use super::{SwapFault, SwapOffer, SwapShare};
 use crate::transaction::build_fault::BuildFault;
@@ -16,8 +17,7 @@ use crate::transaction::build_fault::BuildFault;
 /// Validates terms against the ledger's rules, before any funds are reserved for them.
 pub(crate) fn check_terms(terms: &Terms, limits: &Limits) -> Result<(), Rejection> {
     if terms.legs.len() > limits.legs_max {
-        let [count, count_max] =
-            [terms.legs.len(), limits.legs_max].map(|legs| u64::try_from(legs).unwrap_or(u64::MAX));
+        let [count, count_max] = [terms.legs.len(), limits.legs_max].map(saturating::to_u64);
         return Err(Rejection::TooMany { counted: Counted::Legs, count, count_max });
     }
     if terms.legs.iter().any(|leg| !leg.quantity.is_positive()) {

@@ -14,6 +14,7 @@ use ledger::coverage::{BatchSet, Coverage};
 use proto::convert::Consistency;
 use proto::{Problem, ProblemKind};
 use seams::compiled_once;
+use seams::saturating;
 
 use super::attestations::{AttestedRange, ReplayedHistory, check_attestations};
 use super::evidence::EvidenceReader;
@@ -171,8 +172,7 @@ impl<'a> ArchiveAudit<'a> {
         archived.retain(|record| record.head.batch < end);
 
         let Self { recent_batches, progress, reader, replay, .. } = self;
-        *recent_batches =
-            recent_batches.split_off(&first.saturating_sub(u64::try_from(BATCHES_MAX).unwrap_or(u64::MAX)));
+        *recent_batches = recent_batches.split_off(&first.saturating_sub(saturating::to_u64(BATCHES_MAX)));
         let mut on_accepted = |record: &BatchRecord, replayed: Replayed| {
             on_batch(record);
             recent_batches.insert(record.head.batch, replayed);

@@ -7,6 +7,7 @@ use checker::{Attestation, Verdict};
 use ledger::coverage::BatchSet;
 use ledger::{Hash, Party};
 use proto::Problem;
+use seams::saturating;
 
 use super::evidence::EvidenceReader;
 use super::{Audit, AuditOptions, DismissedProvers, ProverRemoval, Replayed, UnprovedVerdict, compare};
@@ -114,7 +115,7 @@ pub(super) fn check_attestations(
         by_end.entry(attestation.findings.statement.last_batch).or_default().push(attestation);
     }
     // no attestation covers more batches than this
-    let span_max = u64::try_from(BATCHES_MAX).unwrap_or(u64::MAX);
+    let span_max = saturating::to_u64(BATCHES_MAX);
     let required = |replayed_batch: &Replayed| {
         options.required.max(history.trust.map_or(1, |trust| trust.provers_required(replayed_batch.after.epoch)))
     };

@@ -14,6 +14,7 @@ use ledger::bundle::unpacked_bytes;
 use proto::problem::Retry;
 use proto::{Problem, ProblemKind};
 use seams::compiled_once;
+use seams::saturating;
 use tokio::time::{sleep, timeout};
 
 use super::{AuditFault, NodeLie, Replayed, RollbackMode, replay_screened};
@@ -186,7 +187,7 @@ impl<'a> EvidenceReader<'a> {
         evidence: &mut BoxStream<'static, Result<BatchRecord, Problem>>,
         count: u64,
     ) -> (Vec<BatchRecord>, Option<Problem>) {
-        let count = usize::try_from(count).unwrap_or(usize::MAX).min(GROUP_BATCHES_MAX);
+        let count = saturating::to_usize(count).min(GROUP_BATCHES_MAX);
         let (mut group, mut bytes) = (Vec::new(), 0_usize);
         while group.len() < count && bytes < GROUP_BYTES_MAX {
             match self.next_record(evidence).await {

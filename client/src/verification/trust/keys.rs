@@ -8,6 +8,7 @@ use checker::Frontier;
 use ledger::governance::{GovernedSettings, Quorum};
 use ledger::identifier::{canonical_bytes, tagged_hash};
 use ledger::{ClusterId, Hash, Head, LogTime, Party, Sequence};
+use seams::saturating;
 
 /// The number of five-digit groups in a fingerprint, which gives 132 bits. A second preimage is infeasible, and even an
 /// operator who chooses both sets of keys needs 2^66 attempts to find a collision.
@@ -36,7 +37,7 @@ impl LedgerKeys {
 
     pub(super) fn new(governors: Quorum, voters: impl IntoIterator<Item = Party>, provers: Quorum) -> Self {
         let mut nodes = Quorum::new(0, voters);
-        nodes.required = u16::try_from(nodes.keys.len() / 2 + 1).unwrap_or(u16::MAX);
+        nodes.required = saturating::to_u16(nodes.keys.len() / 2 + 1);
         let provers = if provers.keys.is_empty() { Quorum::default() } else { provers };
         Self { governors, nodes, provers }
     }

@@ -11,6 +11,7 @@ use ledger::{Head, SignedHead};
 use proto::convert::Consistency;
 use proto::{Problem, ProblemKind};
 use seams::compiled_once;
+use seams::saturating;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::follow::{ApprovedDiscontinuities, ChangeChain, ReportedKeys};
@@ -322,7 +323,7 @@ impl Trust {
 /// Fetches the keys that a node reports, and the head at which it reports them.
 async fn fetch_reported_keys(node: &Client, trust: Option<&Trust>) -> Result<(ReportedKeys, Head), TrustFault> {
     let known = trust.map_or(&[][..], Trust::change_hashes);
-    let first = u64::try_from(known.len()).unwrap_or(u64::MAX);
+    let first = saturating::to_u64(known.len());
     let (mut status, mut changes) = match node.signed_changes(first, Consistency::Linearizable).await {
         Err(problem) if problem.kind == ProblemKind::Unsupported => return fetch_legacy_keys(node, trust).await,
         response => response?,

@@ -9,6 +9,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Unit;
 use seams::meters::{BOUNDS, Distribution};
+use seams::saturating;
 
 /// The labels of one series, with their values.
 pub type Labels<'a> = Vec<(&'a str, String)>;
@@ -150,11 +151,11 @@ fn encode_histogram(mut metric: MetricEncoder<'_>, values: &Distribution) -> fmt
 
 /// Gauges are signed 64-bit numbers. No value here comes near their limit.
 fn gauge(value: u64) -> ConstGauge<i64> {
-    ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX))
+    ConstGauge::new(saturating::to_i64(value))
 }
 
 /// Converts a length to a metric value.
 #[must_use]
 pub fn count(length: usize) -> u64 {
-    u64::try_from(length).unwrap_or(u64::MAX)
+    saturating::to_u64(length)
 }

@@ -25,6 +25,7 @@ use opentelemetry_sdk::trace::{
     BatchConfigBuilder, BatchSpanProcessor, SdkTracerProvider, Span, SpanData, SpanExporter, SpanProcessor,
 };
 use seams::meters::Counter;
+use seams::saturating;
 use tls::{Connector, Dialler, Files, Identity, OwnFiles, TlsFault};
 use tonic::transport::Endpoint;
 
@@ -252,7 +253,7 @@ impl SpanExporter for CountingExporter {
         let sent = self.exporter.export(batch).await;
         self.counters.queued.fetch_sub(count, Ordering::Relaxed);
         let counter = if sent.is_ok() { &self.counters.sent } else { &self.counters.failed };
-        counter.add(u64::try_from(count).unwrap_or(u64::MAX));
+        counter.add(saturating::to_u64(count));
         sent
     }
 

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use seams::saturating;
 use seams::sync::Mutex;
 
 /// The minimum compaction rate. Without a backlog, each compaction runs at the ingest rate of the whole database, which
@@ -42,7 +43,7 @@ impl CompactionPace {
 
 fn rate(ingested_bytes: usize, interval: Duration, surplus_runs: u64) -> u64 {
     let ingest = u128::try_from(ingested_bytes).unwrap_or_default() * 1_000 / interval.as_millis().max(1);
-    let base_rate = u64::try_from(ingest).unwrap_or(u64::MAX).max(BYTES_PER_SECOND_MIN);
+    let base_rate = saturating::to_u64(ingest).max(BYTES_PER_SECOND_MIN);
     base_rate.saturating_mul(1 << (surplus_runs / RUNS_PER_DOUBLING).min(32))
 }
 

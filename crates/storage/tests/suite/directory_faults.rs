@@ -58,7 +58,7 @@ fn opening_waits_for_the_lock_to_be_released() {
         let root = tempfile::tempdir().unwrap();
         drop(open(root.path(), IDENTITY).unwrap());
         let lock_file = fs::File::open(root.path().join("LOCK")).unwrap();
-        lock_file.lock();
+        lock_file.lock().unwrap();
         let releaser = std::thread::spawn(move || {
             std::thread::sleep(Duration::from_millis(200));
             drop(lock_file);

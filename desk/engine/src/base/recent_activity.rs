@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use client::BatchEvents;
 use ledger::{EventKind, Head, LogTime, Sequence, SettlementEvent};
+use seams::saturating;
 use seams::sync::Mutex;
 
 /// The number of seconds for which activity samples are retained.
@@ -57,7 +58,7 @@ impl RecentActivity {
         let kinds = batch.events.iter().filter(|event| should_count(event)).map(|event| event.kind);
         let count =
             kinds.filter(|kind| matches!(kind, EventKind::Paid | EventKind::Issued | EventKind::Settled)).count();
-        let count = u64::try_from(count).unwrap_or(u64::MAX);
+        let count = saturating::to_u64(count);
         window.last_counted_batch = batch.head.batch;
         window.settlements += count;
         window.sample_at(batch.head.log_time).settlements += count;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use borsh::BorshDeserialize;
 use rusqlite::types::Type;
 use rusqlite::{Connection, ErrorCode, Result, Row};
+use seams::saturating;
 use tokio::sync::oneshot;
 
 use crate::base::disk::{DeskDisk, SharedDatabase, Worker};
@@ -124,5 +125,5 @@ pub(crate) fn decode_first_column<T: BorshDeserialize>(row: &Row<'_>) -> Result<
 
 /// Converts to SQLite's signed integer type, saturating at `i64::MAX`. No log position or time reaches that limit.
 pub(crate) fn sql_integer(number: u64) -> i64 {
-    i64::try_from(number).unwrap_or(i64::MAX)
+    saturating::to_i64(number)
 }

@@ -10,6 +10,7 @@ use ledger::identifier::canonical_bytes;
 use ledger::{Leg, Party};
 use proto::Problem;
 use rusqlite::{Connection, OptionalExtension, Params, params};
+use seams::saturating;
 use trades::{FileLine, FileLines, LineDue, LineOrder};
 
 use super::amendments;
@@ -240,5 +241,5 @@ fn party_bytes(party: Option<&Party>) -> &[u8] {
 }
 
 pub(super) fn sql_integer(line: u64) -> i64 {
-    i64::try_from(line).unwrap_or(i64::MAX)
+    saturating::to_i64(line)
 }

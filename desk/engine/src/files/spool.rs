@@ -11,6 +11,7 @@ use bytes::Bytes;
 use client::Client;
 use futures::{Stream, StreamExt};
 use proto::{Problem, ProblemKind};
+use seams::saturating;
 
 use crate::base::disk::{DeskDisk, ScratchFile};
 use crate::base::error::disk_failed;
@@ -81,7 +82,7 @@ impl Spool {
         let checked = chunks.map(|chunk| {
             let chunk = chunk.map_err(|_elapsed| Problem::bad_request("file", "the upload stalled for a minute"))?;
             let chunk = chunk.map_err(|fault| Problem::bad_request("file", fault.to_string()))?;
-            bytes = bytes.saturating_add(u64::try_from(chunk.len()).unwrap_or(u64::MAX));
+            bytes = bytes.saturating_add(saturating::to_u64(chunk.len()));
             if bytes > FILE_BYTES_MAX {
                 return Err(Problem::new(ProblemKind::MessageTooLarge, "the file is larger than 1 GiB: split it"));
             }
@@ -97,7 +98,7 @@ impl Spool {
         let (mut chunks, mut bytes) = (std::pin::pin!(chunks), 0_u64);
         while let Some(chunk) = chunks.next().await {
             let (chunk, file) = (chunk?, Arc::clone(&file));
-            bytes = bytes.saturating_add(u64::try_from(chunk.len()).unwrap_or(u64::MAX));
+            bytes = bytes.saturating_add(saturating::to_u64(chunk.len()));
             self.disk.run(move || file.append(&chunk)).await?.map_err(spool_error)?;
         }
         Ok(SpooledFile { disk: Arc::clone(&self.disk), file, bytes })

@@ -15,6 +15,7 @@ use client::{Client, Consistency, Context, Outcome, TransactionBuilder};
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::LogTime;
 use proto::{Problem, ProblemKind};
+use seams::saturating;
 use seams::sync::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
@@ -139,7 +140,10 @@ impl Calendar {
     fn offset_ms(&self) -> Option<i64> {
         let (local_time, mut calibration) = (self.client.now(), self.calibration.lock());
         calibration.take_if(|it| {
-            it.local_time.plus_millis(millis(it.measured_at.elapsed())).unix_millis().abs_diff(local_time.unix_millis())
+            it.local_time
+                .plus_millis(saturating::millis(it.measured_at.elapsed()))
+                .unix_millis()
+                .abs_diff(local_time.unix_millis())
                 > CLOCK_JUMP_THRESHOLD_MS
         });
         if calibration.is_none()
@@ -183,13 +187,9 @@ impl Calendar {
         };
         self.observe(time);
         // Use an upper bound, so that the desk queries the ledger too early rather than too late.
-        let (ledger, local_time) = (time.plus_millis(millis(sent_at.elapsed())), self.client.now());
+        let (ledger, local_time) = (time.plus_millis(saturating::millis(sent_at.elapsed())), self.client.now());
         let offset_ms = ledger.unix_millis().wrapping_sub(local_time.unix_millis()).cast_signed();
         *self.calibration.lock() = Some(Calibration { measured_at: Instant::now(), local_time, offset_ms });
         Ok(())
     }
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -343,7 +343,7 @@ impl Names {
             if now == modified {
                 continue;
             }
-            let Ok(mut state) = self.state.try_lock() else { continue };
+            let Some(mut state) = self.state.try_lock() else { continue };
             modified = now;
             if let Err(fault) = self.refresh(&mut state) {
                 tracing::warn!(%fault, "the modified address book cannot be loaded, so the change is ignored");

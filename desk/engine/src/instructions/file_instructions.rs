@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use ledger::{AssetType, Leg, NoteId, Party, SettlementReference};
 use proto::{Problem, ProblemKind};
+use seams::saturating;
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::timeout;
@@ -409,7 +410,7 @@ impl FileChanges {
             let authors: std::collections::BTreeSet<&String> =
                 entries.iter().flat_map(|entry| &entry.authors).collect();
             FileApproval {
-                instructions: u64::try_from(entries.len()).unwrap_or(u64::MAX),
+                instructions: saturating::to_u64(entries.len()),
                 delivers: Vec::new(),
                 authors: authors.into_iter().cloned().collect(),
                 digest: digest_of(&entries),

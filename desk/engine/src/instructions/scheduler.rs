@@ -7,6 +7,7 @@ use std::time::Duration;
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::Party;
 use proto::Problem;
+use seams::saturating;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::attempt::Executor;
@@ -85,8 +86,7 @@ impl Scheduler {
             self.reconciler.read_events().await?;
             let (attempts, reads, has_more) = self.state.with_book(|book| {
                 let funds = &mut book.queues.funds;
-                let interval =
-                    SWEEP_INTERVAL.max(SWEEP_INTERVAL_PER_PARTY * u32::try_from(funds.len()).unwrap_or(u32::MAX));
+                let interval = SWEEP_INTERVAL.max(SWEEP_INTERVAL_PER_PARTY * saturating::to_u32(funds.len()));
                 if batch != swept_batch && swept_at.elapsed() >= interval && !is_injected(InjectedBug::ArrivalUnnoticed)
                 {
                     funds.schedule_sweep();

@@ -10,6 +10,7 @@ use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime, Timelike, Weekday};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use ledger::LogTime;
+use seams::saturating;
 use trades::CalendarDay;
 
 const DAY_MS: u64 = 86_400_000;
@@ -130,8 +131,7 @@ impl DeskTimeZone {
 
     fn local_datetime(self, time: LogTime) -> NaiveDateTime {
         let offset = self.0.to_offset(timestamp(time).unwrap_or(Timestamp::MAX)).seconds();
-        let local_time =
-            i64::try_from(time.unix_millis()).unwrap_or(i64::MAX).saturating_add(i64::from(offset) * 1_000);
+        let local_time = saturating::to_i64(time.unix_millis()).saturating_add(i64::from(offset) * 1_000);
         DateTime::from_timestamp_millis(local_time).unwrap_or_default().naive_utc()
     }
 }

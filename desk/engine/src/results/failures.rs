@@ -8,6 +8,7 @@ use ledger::{LogTime, Party};
 use proto::Problem;
 use proto::problem::codes;
 use rusqlite::{Connection, OptionalExtension, params};
+use seams::saturating;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -425,8 +426,7 @@ fn insert(
 pub(super) fn prune(connection: &Connection, oldest: u64) -> rusqlite::Result<()> {
     let count = |deleted: usize| match deleted {
         0 => Ok(0),
-        _ => connection
-            .execute("UPDATE totals SET failures = failures - ?", [i64::try_from(deleted).unwrap_or(i64::MAX)]),
+        _ => connection.execute("UPDATE totals SET failures = failures - ?", [saturating::to_i64(deleted)]),
     };
     count(connection.prepare_cached("DELETE FROM failures WHERE id < ?")?.execute([sql_integer(oldest)])?)?;
     let surplus = "DELETE FROM failures WHERE id IN (SELECT id FROM failures ORDER BY id LIMIT (SELECT max(failures - ?, 0) FROM totals))";

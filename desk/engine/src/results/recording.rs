@@ -9,6 +9,7 @@ use futures::stream::{self, BoxStream};
 use proto::Problem;
 use proto::problem::codes;
 use rusqlite::{Connection, params};
+use seams::saturating;
 
 use super::failures::FailedWork;
 use super::files::{FileState, FileSummary, LineResult, prune, remove};
@@ -204,7 +205,7 @@ impl Recorder {
         let (oldest, running) = (self.results.oldest_id(), self.results.running_files.lock().clone());
         self.parts += 1;
         self.results.run(move |connection: &Connection| {
-            let bytes = if is_truncated { 0 } else { i64::try_from(text.len() + response.len()).unwrap_or(i64::MAX) };
+            let bytes = if is_truncated { 0 } else { saturating::to_i64(text.len() + response.len()) };
             let change = "UPDATE files SET is_done = ?, bytes = bytes + ?, content = ? WHERE id = ?";
             if connection.prepare_cached(change)?.execute(params![is_done, bytes, content, id])? == 0 || is_truncated {
                 return Ok(());

@@ -7,6 +7,7 @@ use client::{Client, Consistency, Proposal, Signer, TransactionBuilder, allocati
 use ledger::view::{LiveOutput, Place};
 use ledger::{Allocation, Contract, EventKind, LogTime, Origin, Party, Rejection, Sequence, Terms, TermsId};
 use proto::Problem;
+use seams::saturating;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
@@ -66,7 +67,7 @@ impl Proposals {
     }
 
     pub(crate) fn expiry(&self, expires_in: Duration) -> LogTime {
-        self.client.now().plus_millis(u64::try_from(expires_in.as_millis()).unwrap_or(u64::MAX))
+        self.client.now().plus_millis(saturating::millis(expires_in))
     }
 
     /// Returns the proposal for `party` to accept, with one allocation for each funded leg.

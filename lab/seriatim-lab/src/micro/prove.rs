@@ -14,6 +14,7 @@ use checker::collect::{self, BatchClaims};
 use checker::{Chunk, Replay, Verdict};
 use prover::{Prover, ProverSettings, solver_version};
 use rustix::time::{ClockId, clock_gettime};
+use seams::saturating;
 
 use generator::WorkloadGenerator;
 
@@ -95,7 +96,7 @@ pub fn prove(options: &ProveOptions, progress: &mut dyn FnMut(usize, usize)) -> 
         progress(case_count - 1, case_count);
         let mut totals = SolverTotals::default();
         let recorded = report.recorded.insert(recorded::measure(&options.recorded_batches, &mut totals)?);
-        report.transactions += u64::try_from(recorded.transactions).unwrap_or(u64::MAX);
+        report.transactions += saturating::to_u64(recorded.transactions);
         report.refuted += totals.refuted;
         report.inconclusive += totals.inconclusive;
     }
@@ -167,7 +168,7 @@ fn resident_mib() -> f64 {
 }
 
 fn count_as_f64(count: usize) -> f64 {
-    u64_to_f64(u64::try_from(count).unwrap_or(u64::MAX))
+    u64_to_f64(saturating::to_u64(count))
 }
 
 fn without_solver_percent(solved: usize, transactions: usize) -> f64 {
@@ -226,7 +227,7 @@ fn measure(labels: &RowLabels<'_>, evidence: &MeasuredChunks, checker_only: bool
         };
         let seconds = time.as_secs_f64() / f64::from(repetitions);
         let transactions: usize = chunks.iter().map(|chunk| chunk.entries.len()).sum();
-        report.transactions += u64::try_from(transactions).unwrap_or(u64::MAX);
+        report.transactions += saturating::to_u64(transactions);
         report.refuted += totals.refuted;
         report.inconclusive += totals.inconclusive;
         let rate = count_as_f64(transactions) / seconds.max(1e-9);

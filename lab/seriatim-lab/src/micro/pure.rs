@@ -12,6 +12,7 @@ use ledger::parallel::Serial;
 use ledger::protocol::Protocol;
 use ledger::transaction::ReceivedTransaction;
 use ledger::{Hash, Limits, OutputId, Sequence};
+use seams::saturating;
 
 use crate::micro::market::{MicroMarket, NOW, admit_bundle, certified_bundle, identity};
 
@@ -47,7 +48,7 @@ fn measure_verification(criterion: &mut Criterion, market: &MicroMarket) {
         let submissions: Vec<&[ReceivedTransaction]> = received.chunks(1).take(count).collect();
         let check = || check_submissions(black_box(&submissions), &identity(), &Limits::V1);
         assert!(check().iter().flatten().all(Result::is_ok), "the measured transactions are valid");
-        group.throughput(Throughput::Elements(u64::try_from(count).unwrap_or(u64::MAX)));
+        group.throughput(Throughput::Elements(saturating::to_u64(count)));
         group.bench_function(format!("{count} transactions"), |bencher| bencher.iter(check));
     }
     group.finish();
@@ -72,7 +73,7 @@ fn measure_apply(criterion: &mut Criterion, market: &MicroMarket) {
         "every settlement commits"
     );
     let mut group = criterion.benchmark_group("apply");
-    group.throughput(Throughput::Elements(u64::try_from(SETTLEMENTS_PER_BUNDLE).unwrap_or(u64::MAX)));
+    group.throughput(Throughput::Elements(saturating::to_u64(SETTLEMENTS_PER_BUNDLE)));
     group.bench_function(format!("{SETTLEMENTS_PER_BUNDLE} settlements"), |bencher| bencher.iter(run));
     group.finish();
 }

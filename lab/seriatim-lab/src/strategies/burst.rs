@@ -1,6 +1,7 @@
 //! Burst scenarios, in which 1,000 settlements start at once. Both the calibrated and the native benchmark use them.
 
 use client::strategy::{CostModel, PlanBounds, SplitPlan, StrategyConfig};
+use seams::saturating;
 
 use super::load::ScenarioResult;
 use super::participants::Participants;
@@ -22,8 +23,8 @@ pub(super) fn scenario(name: impl Into<String>, strategy: StrategyConfig) -> Sce
 /// Returns a burst scenario whose last request sells the entire remaining balance while the one-unit requests are still
 /// in flight.
 pub(super) fn scenario_with_large_last_request(name: impl Into<String>, strategy: StrategyConfig) -> Scenario {
-    let ones = u64::try_from(SETTLEMENT_COUNT - 1).unwrap_or(u64::MAX);
-    let total = u64::try_from(Participants::initial_stock()).unwrap_or(u64::MAX);
+    let ones = saturating::to_u64(SETTLEMENT_COUNT - 1);
+    let total = saturating::to_u64(Participants::initial_stock());
     scenario(name, strategy).with_sizes(SizeDistribution::OnesThenAll { unit_requests: ones, holding: total })
 }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use client::strategy::{CostModel, SplitPlan, StrategyConfig};
+use seams::saturating;
 
 use super::load::{ScenarioResult, run};
 use super::model::{Costs, SETTLEMENTS_MAX};
@@ -346,7 +347,7 @@ impl CalibratedBenchmark<'_> {
                 let capacity = self.costs.capacity(batch);
                 let rate = self.costs.predicted_rate(&strategy, 1).unwrap_or(capacity);
                 let waiting = rate * (self.costs.latency(0) + self.costs.latency(batch));
-                let in_flight = usize::try_from(truncate_to_u64(waiting * 1.25)).unwrap_or(usize::MAX) + 2 * batch;
+                let in_flight = saturating::to_usize(truncate_to_u64(waiting * 1.25)) + 2 * batch;
                 let scenario = Scenario::new(
                     format!("{shards} shards, batches of {batch}"),
                     strategy,
@@ -401,7 +402,7 @@ impl CalibratedBenchmark<'_> {
     /// position.
     async fn measure_large_requests(&mut self) -> PartResult {
         let strategy = StrategyConfig::Shards { target: 100, batch: 1, linger: Duration::ZERO };
-        let total = u64::try_from(participants::Participants::initial_stock()).unwrap_or(u64::MAX);
+        let total = saturating::to_u64(participants::Participants::initial_stock());
         for (name, size_count, sizes) in [
             (
                 "8 of 55 % of what is left, no slower than per position",

@@ -10,6 +10,7 @@ use futures::future::join_all;
 use futures::stream::{self, FuturesUnordered};
 use hdrhistogram::Histogram;
 use ledger::{AssetType, Quantity, TransactionId};
+use seams::saturating;
 use seams::sync::Mutex;
 use serde::Serialize;
 use tokio::task::JoinSet;
@@ -443,7 +444,7 @@ async fn await_load<T>(
             _ = &mut load => break,
             () = sleep_until(window.0), if initial_metrics.is_none() => initial_metrics = Some(total_metrics(participants)),
             now = ticks.tick() => {
-                let unspent = u64::try_from(participants.unspent_positions()).unwrap_or(u64::MAX);
+                let unspent = saturating::to_u64(participants.unspent_positions());
                 unspent_positions.push(((now - started_at).as_secs_f64(), unspent));
             }
         }

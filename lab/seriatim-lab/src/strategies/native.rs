@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use client::strategy::{CostModel, StrategyConfig};
+use seams::saturating;
 
 use super::load::{Performance, ScenarioResult, run};
 use super::model::{Costs, fit};
@@ -419,7 +420,7 @@ impl<'a> NativeBenchmark<'a> {
         name_suffix: &str,
     ) -> Result<ScenarioResult, participants::ScenarioFault> {
         let rate = truncate_to_u64(peak.settlements_per_second * f64::from(percent) / 100.0);
-        let rate = u32::try_from(rate).unwrap_or(u32::MAX).max(1);
+        let rate = saturating::to_u32(rate).max(1);
         let name = format!("{strategy} at {percent} % of its peak{name_suffix}");
         self.measure_at_rate(testbed, strategy, rate, warm_up, name).await
     }

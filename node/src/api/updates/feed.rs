@@ -11,6 +11,7 @@ use std::time::Duration;
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::{Head, Party};
 use proto::Problem;
+use seams::saturating;
 use seams::sync::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
@@ -115,7 +116,7 @@ impl Subscription<'_> {
     /// Waits until a batch concerns this subscriber, or a progress report is due.
     pub(super) async fn wait(&mut self, api: &Api) -> Result<(), Problem> {
         let surplus = self.feed.subscribers().by_id.len().saturating_sub(PROMPT_SUBSCRIBERS_MAX);
-        let delay = PROGRESS_DELAY_MAX.min(PROGRESS_DELAY_STEP * u32::try_from(surplus).unwrap_or(u32::MAX));
+        let delay = PROGRESS_DELAY_MAX.min(PROGRESS_DELAY_STEP * saturating::to_u32(surplus));
         // spread over the second half of the delay, so that the reports do not come in bursts
         let delay = delay * (97 + u32::try_from(self.id % 97).unwrap_or_default()) / 194;
         let progress = async {

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use borsh::BorshDeserialize;
 use bytes::Bytes;
+use seams::saturating;
 use seams::sync::Mutex;
 use storage::{FileEntry, Manifest, SnapshotSink, SnapshotSource, StorageFault, Table};
 
@@ -89,7 +90,7 @@ impl SnapshotSource for SimSnapshot {
             return Err(StorageFault::SnapshotMismatch { detail: format!("there is no file {file}") });
         }
         let content = self.content();
-        let begin = usize::try_from(offset).unwrap_or(usize::MAX).min(content.len());
+        let begin = saturating::to_usize(offset).min(content.len());
         Ok(content.slice(begin..begin.saturating_add(length).min(content.len())))
     }
 
@@ -114,7 +115,7 @@ pub(super) struct SimSnapshotSink {
 
 impl SimSnapshotSink {
     pub(super) fn new(medium: KvMedium, generation: u64, manifest: Manifest) -> Self {
-        let length = |file: &FileEntry| usize::try_from(file.length()).unwrap_or(usize::MAX);
+        let length = |file: &FileEntry| saturating::to_usize(file.length());
         let files = manifest.files().iter().map(|file| (file.name().to_owned(), vec![0; length(file)])).collect();
         Self { medium, generation, manifest, files, is_verified: false }
     }
@@ -125,7 +126,7 @@ impl SnapshotSink for SimSnapshotSink {
         drop(lock_if_alive(&self.medium, self.generation)?);
         self.is_verified = false;
         let content = self.files.get_mut(file).ok_or_else(|| self.medium.snapshot_mismatch("an unknown file"))?;
-        let begin = usize::try_from(offset).unwrap_or(usize::MAX);
+        let begin = saturating::to_usize(offset);
         let destination = content.get_mut(begin..begin.saturating_add(bytes.len()));
         destination.ok_or_else(|| self.medium.snapshot_mismatch("a piece behind the end"))?.copy_from_slice(bytes);
         Ok(())

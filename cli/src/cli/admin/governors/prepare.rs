@@ -9,6 +9,7 @@ use ledger::LogTime;
 use ledger::governance::{ChangeFault, GovernanceStatus, GovernedChange};
 use proto::Problem;
 use proto::convert::Cluster;
+use seams::saturating;
 use service::settings::MemberList;
 
 use super::edit::{SettingsEdit, admit_node, remove_node};
@@ -109,7 +110,7 @@ async fn check_at_node(client: &Client, change: &GovernedChange) -> Result<(), P
 /// The wall-clock time, which trust files use to order changes across a restore.
 fn now() -> LogTime {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    LogTime::from_unix_millis(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
+    LogTime::from_unix_millis(saturating::millis(since_epoch))
 }
 
 /// Replaces the lost nodes with the restored node and the joining nodes. This is one step, because a change file must always

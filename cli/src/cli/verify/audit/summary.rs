@@ -7,6 +7,7 @@ use ledger::batch::BatchRecord;
 use ledger::coverage::{BatchSet, Coverage};
 use ledger::governance::{SignedChange, plain_changes};
 use ledger::setting::Setting;
+use seams::saturating;
 use serde_json::{Value, json};
 
 use super::archived::ArchiveFindings;
@@ -180,7 +181,7 @@ impl AuditSummary {
     fn client_ordered_share(&self) -> f64 {
         let scaled = u128::from(self.report.client_ordered_transactions) * 10_000;
         let points = scaled.checked_div(self.report.audit.transactions.into()).unwrap_or(0);
-        f64::from(u32::try_from(points).unwrap_or(u32::MAX)) / 10_000.0
+        f64::from(saturating::to_u32(points)) / 10_000.0
     }
 
     const fn last_batch(&self) -> u64 {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use ledger::{Body, Party, Rejection};
 use seams::compiled_once;
+use seams::saturating;
 use tokio::time::{Instant, sleep};
 
 use super::super::attempt::may_succeed_later;
@@ -124,7 +125,7 @@ impl SwapBatch {
     pub(super) fn respond_settled(self, settled: &Settled, delivery: Option<PendingDelivery>) {
         self.parties.submitting_swapper.sender.metrics.lock().committed += 1;
         for swapper in &self.parties.swappers {
-            swapper.sender.metrics.lock().settled += u64::try_from(self.swaps.len()).unwrap_or(u64::MAX);
+            swapper.sender.metrics.lock().settled += saturating::to_u64(self.swaps.len());
         }
         let delivery = delivery.map(Arc::new);
         for JointSwap { retries, reply, permit, .. } in self.swaps {
@@ -171,7 +172,7 @@ impl SwapBatch {
         } else {
             self.swaps.drain(..).for_each(|swap| parties.fail(swap, party, reason.clone()));
         }
-        parties.submitting_swapper.sender.metrics.lock().retries += u64::try_from(self.swaps.len()).unwrap_or(u64::MAX);
+        parties.submitting_swapper.sender.metrics.lock().retries += saturating::to_u64(self.swaps.len());
         self.swaps
     }
 

@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use blake3::Hash;
 use rocksdb::{DB, Options, ReadOptions};
 use rocksdb_checksums::TableFile;
+use seams::saturating;
 
 use super::RocksInner;
 use super::checksums::{FileDigest, checksum_mismatch, matches_recorded_checksum, table_files};
@@ -113,7 +114,7 @@ fn verify_next(
 /// Returns a scrub item that scans a table's rows, for tables with files from an older release that no snapshot has
 /// verified yet. The scan verifies the checksums of the data and index blocks, but not of the filters.
 fn rows_item(store: Weak<RocksInner>, table: Table, bytes: usize) -> ScrubItem {
-    let count = |bytes: usize| u64::try_from(bytes).unwrap_or(u64::MAX);
+    let count = |bytes: usize| saturating::to_u64(bytes);
     let mut from = Vec::new();
     let step = move || {
         let store = store.upgrade().ok_or(StorageFault::Stopped)?;

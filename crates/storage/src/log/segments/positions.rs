@@ -2,6 +2,8 @@
 
 use std::{collections::VecDeque, ops::Range};
 
+use seams::saturating;
+
 /// The location of a checksummed record in a segment file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RecordPosition {
@@ -54,7 +56,7 @@ impl RecordPositions {
     }
 
     pub(super) fn truncate_from(&mut self, index: u64) {
-        let retained_count = usize::try_from(index.saturating_sub(self.first_index)).unwrap_or(usize::MAX);
+        let retained_count = saturating::to_usize(index.saturating_sub(self.first_index));
         self.positions.truncate(retained_count);
     }
 

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use bytes::Bytes;
+use seams::saturating;
 
 use super::file::{self, ScannedSegment};
 use super::{DurableLog, frame};
@@ -21,7 +22,7 @@ pub(super) fn recover(directory: &Path, fresh: bool) -> Result<(DurableLog, Opti
     restore_from_header(&mut durable, &segment)?;
     for &number in &numbers[1..] {
         let next = file::read(directory, number)?;
-        let end = usize::try_from(next.header.previous_end).unwrap_or(usize::MAX);
+        let end = saturating::to_usize(next.header.previous_end);
         replay(&mut durable, &segment, Some(end))?;
         check_header(&durable, &next)?;
         segment = next;

@@ -11,6 +11,7 @@ use client::strategy::{Outbox, OutboxDisk, OutboxFault};
 use rusqlite::Connection;
 use rusqlite::types::Value;
 use seams::Entropy;
+use seams::saturating;
 use seams::sync::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -240,6 +241,6 @@ impl ScratchFile for MemoryScratchFile {
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         let bytes = self.0.lock();
-        io::Read::read(&mut bytes.get(usize::try_from(offset).unwrap_or(usize::MAX)..).unwrap_or_default(), buffer)
+        io::Read::read(&mut bytes.get(saturating::to_usize(offset)..).unwrap_or_default(), buffer)
     }
 }

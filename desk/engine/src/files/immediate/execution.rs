@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use ledger::{Party, SettlementReference};
+use seams::saturating;
 use tokio::sync::Mutex;
 use trades::{LineDue, LineReason, LineStatus, TradeDifference};
 
@@ -497,5 +498,5 @@ fn sides_of<'a>(line: &'a PlannedLine, plan: &'a LinePlan) -> Vec<LineSide<'a>> 
 
 /// Converts a line number to the instruction index that the caller records.
 pub(in crate::files) fn instruction_index(line: u64) -> usize {
-    usize::try_from(line).unwrap_or(usize::MAX)
+    saturating::to_usize(line)
 }

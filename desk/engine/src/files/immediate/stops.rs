@@ -14,6 +14,7 @@ use std::sync::Arc;
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::Party;
 use proto::Problem;
+use seams::saturating;
 use trades::{LineDue, LineReason};
 
 use super::line_state::{LineIdentity, LineSettlement};
@@ -226,7 +227,7 @@ impl FileSession {
             earlier_references: Vec::new(),
             further: FurtherReferences::default(),
         };
-        let index = usize::try_from(line).unwrap_or(usize::MAX);
+        let index = saturating::to_usize(line);
         let failure = self.runner.settler.settle(Arc::clone(&self.caller), index, withdrawal).await.err();
         if failure.is_some() {
             self.runner.matcher.follower().until_current().await?;

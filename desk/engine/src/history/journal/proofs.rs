@@ -9,6 +9,7 @@ use ledger::policy::SignedPolicyStatement;
 use ledger::{Sequence, TransactionId};
 use proto::Problem;
 use rusqlite::{OptionalExtension, Result, params};
+use seams::saturating;
 
 use super::Journal;
 use super::tables::JournalTables;
@@ -97,7 +98,7 @@ impl Journal {
         let write = move |tables: &JournalTables<'_>| {
             let transaction = tables.connection.unchecked_transaction()?;
             for archived @ ArchivedProof { proof, .. } in &proofs {
-                let attestations = u16::try_from(proof.attestations.len()).unwrap_or(u16::MAX);
+                let attestations = saturating::to_u16(proof.attestations.len());
                 let row =
                     params![sql_integer(proof.receipt.record.sequence.get()), attestations, canonical_bytes(archived)];
                 tables.execute("INSERT OR REPLACE INTO proofs VALUES (?, ?, ?)", row)?;

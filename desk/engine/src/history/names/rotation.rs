@@ -76,7 +76,7 @@ impl Names {
 
     /// While a party file is invalid or missing, its last valid content stays in use.
     fn reload_party_files(&self) {
-        let Ok(mut reported) = self.file_faults.try_lock() else { return };
+        let Some(mut reported) = self.file_faults.try_lock() else { return };
         let (mut files, mut faults) = (Vec::new(), Vec::new());
         for file in self.keys.party_files().map_or_else(|fault| vec![Err(fault)], |all| all.into_values().collect()) {
             match file {

@@ -8,6 +8,7 @@ use crate::micro::{ProveCase, ProveOptions};
 use crate::prove::{ProveReport, ProveWorkload};
 use anyhow::Context as _;
 use clap::ValueEnum;
+use seams::saturating;
 
 use super::ReportArguments;
 use seriatim::cli::evidence::EvidenceFile;
@@ -107,8 +108,8 @@ pub(super) async fn run(arguments: ProveArguments) -> anyhow::Result<ExitCode> {
     let report = tokio::task::spawn_blocking(move || {
         let bar = progress::bar("Proving", "cases");
         crate::micro::prove(&options, &mut |done, total| {
-            bar.set_length(u64::try_from(total).unwrap_or(u64::MAX));
-            bar.set_position(u64::try_from(done).unwrap_or(u64::MAX));
+            bar.set_length(saturating::to_u64(total));
+            bar.set_position(saturating::to_u64(done));
         })
     });
     let report = report.await??;
@@ -132,7 +133,7 @@ fn cases(arguments: &ProveArguments) -> Vec<ProveCase> {
         workload,
         contention_percent: usize::from(contention),
         depth: usize::from(depth),
-        size: usize::try_from(size).unwrap_or(usize::MAX),
+        size: saturating::to_usize(size),
     };
     if size.is_empty() && contention.is_empty() && depth.is_empty() && workload.is_empty() {
         if arguments.evidence.is_some() {
