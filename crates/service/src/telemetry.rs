@@ -2,6 +2,7 @@
 
 mod queue;
 mod spans;
+mod targets;
 
 use std::io::{IsTerminal, Write as _};
 use std::sync::OnceLock;
@@ -138,6 +139,7 @@ fn mistyped_level(text: &str) -> Option<&str> {
 
 /// Combines the default filter with directives, which take precedence.
 fn build_filter(text: &str) -> Result<EnvFilter, ParseError> {
+    let text = targets::with_current_targets(text);
     // Skip empty directives, which would otherwise parse as a level.
     let levels = text.split(',').map(str::trim).filter(|directive| !directive.is_empty());
     let global_level = levels.filter_map(|directive| directive.parse::<LevelFilter>().ok()).next_back();
@@ -198,6 +200,15 @@ mod tests {
         assert_eq!(directives("error"), ["error"], "a quiet global level replaces the default");
         assert_eq!(directives("off"), ["off"]);
         assert!(build_filter("info,foo==x").is_err());
+        for (former, current) in [
+            ("node::vouching=debug", "node::state_transfer=debug"),
+            ("node::vouching::fetch=off", "node::state_transfer::fetch=off"),
+            ("node::machine", "node::state_machine=trace"),
+            ("error,client::strategy::engine::upkeep=info", "client::funding::strategy::engine::maintenance=info"),
+        ] {
+            assert!(directives(former).contains(&current.to_owned()), "{former}: {:?}", directives(former));
+        }
+        assert_eq!(directives("error,node::machinery=debug"), ["node::machinery=debug", "error"]);
     }
 
     #[test]

@@ -1,0 +1,60 @@
+//! Keeps the log filters of earlier releases working. A log target is a module path, and some modules have moved.
+
+/// The former and current paths of modules that log. Add an entry when you move such a module.
+const MOVED_MODULES: &[(&str, &str)] = &[
+    ("attester", "prover::attester"),
+    ("attester::judge", "prover::attester::batch_checker"),
+    ("backup::known", "backup::loss_detection"),
+    ("client::audit", "client::verification::audit"),
+    ("client::client", "client::connection::client"),
+    ("client::endpoint_table", "client::connection::endpoint_table"),
+    ("client::endpoint_table::silence", "client::connection::endpoint_table::failure_detector"),
+    ("client::grpc", "client::connection::grpc"),
+    ("client::party_file", "client::connection::party_file"),
+    ("client::policy", "client::connection::policy"),
+    ("client::strategy", "client::funding::strategy"),
+    ("client::strategy::engine::upkeep", "client::funding::strategy::engine::maintenance"),
+    ("client::submitter", "client::connection::submitter"),
+    ("client::wallet", "client::funding::wallet"),
+    ("desk::follower", "desk_engine::history::follower"),
+    ("desk::names", "desk_engine::history::names"),
+    ("desk::recovery", "desk_engine::settle::recovery"),
+    ("desk_engine::base::disk::key_folder", "desk_engine::base::disk::key_directory"),
+    ("desk_engine::disk", "desk_engine::base::disk"),
+    ("desk_engine::disk::key_folder", "desk_engine::base::disk::key_directory"),
+    ("desk_engine::error", "desk_engine::base::error"),
+    ("desk_engine::follower", "desk_engine::history::follower"),
+    ("desk_engine::instructions::day", "desk_engine::instructions::service"),
+    ("desk_engine::journal", "desk_engine::history::journal"),
+    ("desk_engine::kept", "desk_engine::instructions"),
+    ("desk_engine::names", "desk_engine::history::names"),
+    ("desk_engine::proofs", "desk_engine::history::proofs"),
+    ("desk_engine::recovery", "desk_engine::settle::recovery"),
+    ("desk_engine::statements", "desk_engine::history::statements"),
+    ("node::api::greeting", "node::api::handshake"),
+    ("node::api::hold", "node::api::restore_hold"),
+    ("node::connections", "service::connections"),
+    ("node::machine", "node::state_machine"),
+    ("node::paths", "node::connectivity"),
+    ("node::preferred_leader", "node::leadership::preference"),
+    ("node::roles::secured", "service::certificates"),
+    ("node::telemetry", "service::telemetry"),
+    ("node::vouching", "node::state_transfer"),
+    ("prover::attester::judge", "prover::attester::batch_checker"),
+    ("seriatim::backups", "backup"),
+];
+
+/// Follows each directive for a moved module with the same directive for the module's current path.
+pub(super) fn with_current_targets(directives: &str) -> String {
+    let expanded =
+        directives.split(',').flat_map(|directive| [Some(directive.to_owned()), translate(directive.trim())]);
+    expanded.flatten().collect::<Vec<_>>().join(",")
+}
+
+fn translate(directive: &str) -> Option<String> {
+    let matches = MOVED_MODULES.iter().filter_map(|(former, current)| Some((current, directive.strip_prefix(former)?)));
+    let (current, rest) = matches
+        .filter(|(_, rest)| rest.is_empty() || rest.starts_with([':', '=', '[']))
+        .min_by_key(|(_, rest)| rest.len())?;
+    Some(format!("{current}{rest}"))
+}
