@@ -69,7 +69,7 @@ pub(crate) struct ShowArguments {
     svg: Option<PathBuf>,
     /// Start from this checkpoint instead of the first batch. Use your own (`verify ledger --save-replay`) or a
     /// prover's (`curl -o FILE http://PROVER:7680/v1/replay-copy`)
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, visible_alias = "checkpoint", value_name = "FILE")]
     replay_copy: Option<PathBuf>,
     /// Write the batch, its patterns and the lemmas to this directory in SMT-LIB 2 format
     #[arg(long, value_name = "DIRECTORY")]

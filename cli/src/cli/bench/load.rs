@@ -84,7 +84,7 @@ pub(crate) struct LoadArguments {
     #[arg(long)]
     hot: bool,
     /// Number of unspent outputs to preload before measuring
-    #[arg(long, default_value_t = 0, value_parser = value_parser!(u64).range(..=1_000_000_000))]
+    #[arg(long, visible_alias = "unspent-outputs", default_value_t = 0, value_parser = value_parser!(u64).range(..=1_000_000_000))]
     live_outputs: u64,
     /// Give every trading party a 2-of-3 signing policy with keys of this algorithm
     #[arg(long, value_name = "ALGORITHM", num_args = 0..=1, default_missing_value = "ed25519", value_parser = ["ed25519", "p256"])]

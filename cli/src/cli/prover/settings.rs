@@ -49,7 +49,7 @@ service::settings! {
         tls_key: PathBuf,
         /// Another prover's checkpoint to start from, if this prover has no checkpoint yet. The history before the
         /// checkpoint is then not needed
-        #[arg(long, env = "SERIATIM_REPLAY_COPY", value_name = "FILE")]
+        #[arg(long, visible_alias = "checkpoint", env = "SERIATIM_REPLAY_COPY", value_name = "FILE")]
         replay_copy: PathBuf,
         /// HTTP addresses of the ledger's provers, from which this prover downloads a checkpoint if the nodes have pruned a
         /// batch that it needs. The list may include this prover

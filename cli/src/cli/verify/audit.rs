@@ -72,13 +72,13 @@ pub(crate) struct LedgerArguments {
     #[arg(long, value_name = "BATCH")]
     to: Option<u64>,
     /// Start from this checkpoint instead of the first batch
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, visible_alias = "checkpoint", value_name = "FILE")]
     replay_copy: Option<PathBuf>,
     /// Skip attestations older than the checkpoint, because the run that saved the checkpoint verified them
     #[arg(long, requires = "replay_copy")]
     resume: bool,
     /// Save a checkpoint to this file at the end, for later use with --replay-copy
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, visible_alias = "save-checkpoint", value_name = "FILE")]
     save_replay: Option<PathBuf>,
     /// Save the evidence to this file, for `verify attestation`
     #[arg(long, value_name = "FILE")]

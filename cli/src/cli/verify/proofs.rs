@@ -45,7 +45,7 @@ pub(crate) struct AttestationArguments {
     #[arg(long, value_name = "FILE")]
     evidence: Option<PathBuf>,
     /// Checkpoint at which the evidence starts. Required if the evidence does not start at the first batch
-    #[arg(long, value_name = "FILE", requires = "evidence")]
+    #[arg(long, visible_alias = "checkpoint", value_name = "FILE", requires = "evidence")]
     replay_copy: Option<PathBuf>,
     /// Print JSON instead of text
     #[arg(long)]

@@ -173,6 +173,7 @@ pub(super) enum WalletCommand {
     ///
     /// Give the credential to a desk (POST /v1/passes), or send it to a node in the Seriatim-Pass header. It cannot
     /// move funds, and only a change of the party's policy revokes it. The wallet's own commands do not need one.
+    #[command(visible_alias = "read-credential")]
     Pass {
         /// How long the credential is valid, at most 24h
         #[arg(long, value_name = "TIME", default_value = "1h", value_parser = crate::cli::parsers::expiry)]
