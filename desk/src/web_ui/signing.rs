@@ -19,7 +19,7 @@ pub(super) async fn request_signature(ui_request: &UiRequest, prepared: &Prepare
     signing_form(
         ui_request,
         prepared,
-        &ui_request.desk.engine.presenter().transaction_warnings(prepared.body()).await,
+        super::components::warnings(&ui_request.desk.engine.presenter().transaction_warnings(prepared.body()).await),
     )
     .await
 }
@@ -37,21 +37,18 @@ pub(super) async fn request_instruction_signature(
          remaining: {}). Sign this merge, then enter the instruction again",
         prepared.merges.len()
     );
-    signing_form(ui_request, merge, &[warning]).await
+    let warning = html! { div .problem.warning role="alert" { strong { "Merge required" } span { (warning) } } };
+    signing_form(ui_request, merge, warning).await
 }
 
-async fn signing_form(
-    ui_request: &UiRequest,
-    prepared: &Prepared,
-    warnings: &[String],
-) -> Result<Response, HttpFailure> {
+async fn signing_form(ui_request: &UiRequest, prepared: &Prepared, warnings: Markup) -> Result<Response, HttpFailure> {
     let (desk, body) = (&ui_request.desk, prepared.body());
     let (message, policy) = desk.engine.signing().message_to_sign(prepared).await?;
     let message = hex::encode(message);
     let markup = html! {
         form #signing .card.narrow method="post" action="/submit" {
             h1 { "Sign this transaction" }
-            (super::components::warnings(warnings))
+            (warnings)
             ul .words { @for words in desk.engine.presenter().describe_transaction(body).await? { li { bdi { (words) } } } }
             input type="hidden" name="body" value=(hex::encode(prepared.canonical_bytes()));
             @if let Some(state) = &policy { (quorum_fields(state, &message)) } @else {
