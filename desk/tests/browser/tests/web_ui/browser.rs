@@ -15,7 +15,7 @@ use thirtyfour::prelude::*;
 const TIMEOUT: Duration = Duration::from_secs(120);
 const WIDTHS: [u32; 3] = [1280, 800, 375];
 
-pub fn program() -> Command {
+pub fn seriatim_command() -> Command {
     Command::new(std::env::var_os("SERIATIM_PROGRAM").expect("desk/tests/browser/run names the program"))
 }
 
@@ -48,18 +48,18 @@ pub struct Browser {
     address: String,
     cluster: Option<ProcessGroup>,
     _chromedriver: ProcessGroup,
-    folder: TempDir,
+    directory: TempDir,
 }
 
 impl Browser {
     /// Starts a cluster and a browser, and opens the URL that the cluster prints.
     pub async fn open() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let (cluster, link) = start_cluster(folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        let (cluster, link) = start_cluster(directory.path());
         let started = "ChromeDriver was started successfully on port ";
         let mut chromedriver = Command::new("chromedriver");
         let (chromedriver, port) =
-            ProcessGroup::start(chromedriver.arg("--port=0").env("TMPDIR", folder.path()), started);
+            ProcessGroup::start(chromedriver.arg("--port=0").env("TMPDIR", directory.path()), started);
         let mut chrome = DesiredCapabilities::chrome();
         let quiet = [
             "--disable-quic",
@@ -69,19 +69,19 @@ impl Browser {
             "--disable-sync",
         ];
         // chromium does not start as root with its sandbox
-        let as_root = (folder.path().metadata().unwrap().uid() == 0).then_some("--no-sandbox");
+        let as_root = (directory.path().metadata().unwrap().uid() == 0).then_some("--no-sandbox");
         for argument in
             ["--headless", "--disable-gpu", "--window-size=1280,900"].into_iter().chain(quiet).chain(as_root)
         {
             chrome.add_arg(argument).unwrap();
         }
-        chrome.add_experimental_option("prefs", json!({ "download.default_directory": folder.path() })).unwrap();
+        chrome.add_experimental_option("prefs", json!({ "download.default_directory": directory.path() })).unwrap();
         chrome.set("goog:loggingPrefs", json!({ "browser": "ALL" })).unwrap();
         let driver = WebDriver::new(format!("http://127.0.0.1:{}", port.trim_end_matches('.')), chrome).await.unwrap();
         driver.goto(&link).await.unwrap();
         let address = link.split_once("/#").unwrap().0.to_owned();
-        let browser = Self { driver, address, cluster: Some(cluster), _chromedriver: chromedriver, folder };
-        browser.until("h1", "Today").await;
+        let browser = Self { driver, address, cluster: Some(cluster), _chromedriver: chromedriver, directory };
+        browser.wait_for_text("h1", "Today").await;
         browser
     }
 
@@ -89,9 +89,9 @@ impl Browser {
     pub async fn with_example() -> Self {
         let browser = Self::open().await;
         browser.click("#example").await;
-        browser.until("#attention", "Nothing needs attention").await;
+        browser.wait_for_text("#attention", "Nothing needs attention").await;
         browser.follow("Blotter").await;
-        browser.until("#positions", "1000000 BOND").await;
+        browser.wait_for_text("#positions", "1000000 BOND").await;
         browser
     }
 
@@ -108,7 +108,7 @@ impl Browser {
     }
 
     pub fn restart_cluster(&mut self) {
-        self.cluster = Some(start_cluster(self.folder.path()).0);
+        self.cluster = Some(start_cluster(self.directory.path()).0);
     }
 
     pub fn kill_node(&self, node: &str) {
@@ -119,7 +119,7 @@ impl Browser {
     }
 
     pub fn file(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.directory.path().join(name)
     }
 
     pub async fn downloaded(&self, name: &str) -> PathBuf {
@@ -129,7 +129,7 @@ impl Browser {
         .await
     }
 
-    pub async fn go(&self, path: &str) {
+    pub async fn navigate(&self, path: &str) {
         self.driver.goto(format!("{}{path}", self.address)).await.unwrap();
     }
 
@@ -169,13 +169,13 @@ impl Browser {
 
     /// Waits for a review screen that contains `words`, and confirms it.
     pub async fn confirm(&self, words: &str) {
-        self.until("#review", words).await;
+        self.wait_for_text("#review", words).await;
         self.click("#confirm").await;
     }
 
     /// Waits until the first element that matches `selector` contains the given text, and returns the element's full
     /// text.
-    pub async fn until(&self, selector: &str, wanted: &str) -> String {
+    pub async fn wait_for_text(&self, selector: &str, wanted: &str) -> String {
         eventually(&format!("{wanted:?} in {selector}"), async || match self.text(selector).await {
             Some(text) if text.contains(wanted) => Ok(text),
             _ => Err(self.text("body").await.unwrap_or_default()),
@@ -188,7 +188,7 @@ impl Browser {
     }
 
     /// Checks that the screen fits each width and is accessible. Saves screenshots if `SERIATIM_PICTURES` is set.
-    pub async fn look(&self, name: &str) {
+    pub async fn check_layout(&self, name: &str) {
         let unnamed = "return [...document.querySelectorAll('input:not([type=hidden]), select')].filter((it) => !it.labels.length && !it.ariaLabel).length";
         assert_eq!(self.evaluate(unnamed).await, 0, "{name}");
         let axe =
@@ -212,8 +212,11 @@ impl Browser {
             if [(1280, "light"), (375, "dark")].contains(&(width, scheme)) {
                 assert_eq!(self.serious_violations().await, json!([]), "{name} at {width}");
             }
-            if let Some(folder) = std::env::var_os("SERIATIM_PICTURES") {
-                self.driver.screenshot(&Path::new(&folder).join(format!("{name}-{width}-{scheme}.png"))).await.unwrap();
+            if let Some(directory) = std::env::var_os("SERIATIM_PICTURES") {
+                self.driver
+                    .screenshot(&Path::new(&directory).join(format!("{name}-{width}-{scheme}.png")))
+                    .await
+                    .unwrap();
             }
         }
         self.devtools("Emulation.clearDeviceMetricsOverride", json!({})).await;
@@ -235,8 +238,11 @@ impl Browser {
     }
 }
 
-fn start_cluster(folder: &Path) -> (ProcessGroup, String) {
-    ProcessGroup::start(program().args(["dev", "--validators", "1", "--data-dir"]).arg(folder.join("ledger")), "open ")
+fn start_cluster(directory: &Path) -> (ProcessGroup, String) {
+    ProcessGroup::start(
+        seriatim_command().args(["dev", "--validators", "1", "--data-dir"]).arg(directory.join("ledger")),
+        "open ",
+    )
 }
 
 async fn eventually<T>(what: &str, attempt: impl AsyncFn() -> Result<T, String>) -> T {

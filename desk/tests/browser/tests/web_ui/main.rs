@@ -5,11 +5,11 @@ mod browser;
 use std::path::Path;
 use std::process::Output;
 
-use browser::{Browser, program};
+use browser::{Browser, seriatim_command};
 use thirtyfour::By;
 
 async fn enter_proposal(browser: &Browser, party: &str, reference: &str, dollars: &str) {
-    browser.go("/new").await;
+    browser.navigate("/new").await;
     let delivered = [("party", party), ("deliver", dollars), ("deliver_asset", "USD")];
     browser.fill(&delivered).await;
     browser
@@ -28,7 +28,7 @@ async fn pay(browser: &Browser, party: &str, to: &str, reference: &str, dollars:
 }
 
 async fn enter_payment(browser: &Browser, party: &str, to: &str, reference: &str, dollars: &str) {
-    browser.go("/new?action=pay").await;
+    browser.navigate("/new?action=pay").await;
     browser
         .send(&[
             ("party", party),
@@ -44,60 +44,60 @@ async fn enter_payment(browser: &Browser, party: &str, to: &str, reference: &str
 fn verify(command: &str, file: &Path) -> Output {
     let options = command.split_whitespace().skip(4).filter(|word| *word != "\\").map(|word| word.trim_matches('\''));
     let ledger = file.with_file_name("ledger");
-    program().current_dir(ledger).args(["verify", "proof"]).arg(file).args(options).output().unwrap()
+    seriatim_command().current_dir(ledger).args(["verify", "proof"]).arg(file).args(options).output().unwrap()
 }
 
 #[tokio::test]
-async fn two_parties_swap_by_hand_and_the_proof_holds_offline() {
+async fn two_parties_swap_manually_and_the_proof_verifies_offline() {
     let mut browser = Browser::open().await;
-    browser.look("first").await;
+    browser.check_layout("first").await;
     for (party, symbol, decimals, amount) in [("alice", "USD", "2", "50000.00"), ("bob", "BOND", "0", "50")] {
         browser.follow("Parties").await;
         browser.send(&[("name", party)]).await;
         browser.confirm("will create a key").await;
-        browser.until("table", party).await;
+        browser.wait_for_text("table", party).await;
         browser
             .send(&[("issuer", party), ("symbol", symbol), ("asset-name", "An asset"), ("decimals", decimals)])
             .await;
         browser.confirm("can never be changed").await;
-        browser.until(".columns + .columns table", symbol).await;
-        browser.go("/new?action=issue").await;
+        browser.wait_for_text(".columns + .columns table", symbol).await;
+        browser.navigate("/new?action=issue").await;
         browser.send(&[("party", party), ("deliver", amount), ("deliver_asset", symbol)]).await;
         browser.confirm("would issue").await;
-        browser.until("h1", "settled").await;
+        browser.wait_for_text("h1", "settled").await;
     }
     enter_proposal(&browser, "alice", "T-1", "1000.50").await;
-    browser.until("#review", "alice pays 1000.50 USD to bob").await;
+    browser.wait_for_text("#review", "alice pays 1000.50 USD to bob").await;
     // a second Enter does nothing
     browser.send(&[]).await;
-    browser.look("review").await;
+    browser.check_layout("review").await;
     browser.click("#back").await;
-    browser.until("h1", "New settlement").await;
-    browser.look("new").await;
+    browser.wait_for_text("h1", "New settlement").await;
+    browser.check_layout("new").await;
     browser.click("[value=propose]").await;
     browser.confirm("alice pays 1000.50 USD to bob").await;
-    browser.until("h1", "T-1 open").await;
-    browser.look("proposal").await;
+    browser.wait_for_text("h1", "T-1 open").await;
+    browser.check_layout("proposal").await;
     browser.follow("Blotter").await;
-    browser.until("#positions", "1000.50 USD locked\nuntil").await;
-    browser.look("blotter").await;
+    browser.wait_for_text("#positions", "1000.50 USD locked\nuntil").await;
+    browser.check_layout("blotter").await;
     browser.follow("T-1").await;
     browser.click("[value=accept]").await;
     browser.confirm("would accept").await;
-    browser.until("h1", "T-1 settled").await;
-    browser.until("#proof", "Anyone can verify this file offline").await;
-    let life = browser.until("#life", "Settled").await;
+    browser.wait_for_text("h1", "T-1 settled").await;
+    browser.wait_for_text("#proof", "Anyone can verify this file offline").await;
+    let life = browser.wait_for_text("#life", "Settled").await;
     assert!(
         ["50000.00 USD", "alice, locked", "48999.50 USD", "45 BOND"].iter().all(|shown| life.contains(shown)),
         "{life}"
     );
-    browser.look("settlement").await;
+    browser.check_layout("settlement").await;
     browser.click("#offline summary").await;
-    let command = browser.until("#command", "--strict --trust trust.toml").await;
+    let command = browser.wait_for_text("#command", "--strict --trust trust.toml").await;
     browser.click("#download").await;
     let file = browser.downloaded("T-1.proof").await;
     browser.click("#life a").await;
-    browser.until("#attested", "Proved by prover").await;
+    browser.wait_for_text("#attested", "Proved by prover").await;
 
     browser.stop_cluster();
     let verified = verify(&command, &file);
@@ -116,18 +116,18 @@ async fn two_parties_swap_by_hand_and_the_proof_holds_offline() {
 }
 
 #[tokio::test]
-async fn the_blotter_follows_by_itself_while_the_leader_dies_and_all_restarts() {
+async fn the_blotter_stays_current_through_a_leader_crash_and_a_restart() {
     let mut browser = Browser::with_example().await;
     let blotter = browser.driver.window().await.unwrap();
     browser.evaluate("return window.loadedOnce = 1").await;
     browser.driver.switch_to_window(browser.driver.new_window().await.unwrap()).await.unwrap();
     propose(&browser, "alice", "Before", "10").await;
-    browser.until("h1", "Before open").await;
+    browser.wait_for_text("h1", "Before open").await;
     browser.click("[value=reject]").await;
     browser.confirm("would reject").await;
-    browser.until("h1", "Before rejected").await;
+    browser.wait_for_text("h1", "Before rejected").await;
     browser.follow("Ledger").await;
-    let row = browser.until("#nodes tr:has(.badge.settled)", "leader").await;
+    let row = browser.wait_for_text("#nodes tr:has(.badge.settled)", "leader").await;
     let leader = row[..1].to_owned();
     for (section, text) in [
         ("#validators", "Each bundle needs 1 certificate"),
@@ -136,26 +136,26 @@ async fn the_blotter_follows_by_itself_while_the_leader_dies_and_all_restarts() 
         ("#conditions", "No responding node reports a problem"),
         ("#batches tbody tr", "proved"),
     ] {
-        browser.until(section, text).await;
+        browser.wait_for_text(section, text).await;
     }
     browser.kill_node(&leader);
-    browser.until(&format!("[data-node='{leader}']"), "not responding").await;
-    browser.until("#nodes .badge.settled", "leader").await;
-    browser.look("ledger").await;
+    browser.wait_for_text(&format!("[data-node='{leader}']"), "not responding").await;
+    browser.wait_for_text("#nodes .badge.settled", "leader").await;
+    browser.check_layout("ledger").await;
     browser.follow("Parties").await;
-    browser.until("#silent", &format!("Node {leader} is not responding")).await;
+    browser.wait_for_text("#silent", &format!("Node {leader} is not responding")).await;
     propose(&browser, "alice", "After", "20").await;
     browser.click("[value=withdraw]").await;
     browser.confirm("would withdraw").await;
-    browser.until("h1", "After withdrawn").await;
+    browser.wait_for_text("h1", "After withdrawn").await;
 
     browser.driver.switch_to_window(blotter).await.unwrap();
-    assert!(browser.until("#settlements", "withdrawn").await.contains("rejected"));
+    assert!(browser.wait_for_text("#settlements", "withdrawn").await.contains("rejected"));
     browser.stop_cluster();
-    browser.until("#cut-off", "out of date").await;
+    browser.wait_for_text("#cut-off", "out of date").await;
     browser.restart_cluster();
     pay_elsewhere(&browser, "Again").await;
-    browser.until("#settlements", "Again").await;
+    browser.wait_for_text("#settlements", "Again").await;
     assert_eq!(browser.evaluate("return window.loadedOnce * document.querySelector('#cut-off').hidden").await, 1);
     browser.close().await;
 }
@@ -165,12 +165,12 @@ async fn pay_elsewhere(browser: &Browser, reference: &str) {
     let here = browser.driver.window().await.unwrap();
     browser.driver.switch_to_window(browser.driver.new_window().await.unwrap()).await.unwrap();
     pay(browser, "alice", "bob", reference, "1").await;
-    browser.until("h1", "settled").await;
+    browser.wait_for_text("h1", "settled").await;
     browser.driver.switch_to_window(here).await.unwrap();
 }
 
 #[tokio::test]
-async fn wrong_input_is_named_and_kept_and_what_users_wrote_stays_text() {
+async fn invalid_input_is_reported_and_preserved_and_user_text_is_escaped() {
     let browser = Browser::with_example().await;
     for (to, dollars, place, why) in [
         ("bob", "1,000", "#deliver-hint", "Commas are ambiguous"),
@@ -179,25 +179,25 @@ async fn wrong_input_is_named_and_kept_and_what_users_wrote_stays_text() {
         ("bob", "999999999999", ".problem", "has 100000000.00 USD available"),
     ] {
         enter_payment(&browser, "alice", to, "P-1", dollars).await;
-        browser.until(place, why).await;
+        browser.wait_for_text(place, why).await;
         let typed = browser.driver.find(By::Id("deliver")).await.unwrap().value().await.unwrap();
         assert_eq!(typed.as_deref(), Some(dollars));
     }
-    browser.look("wrong-input").await;
+    browser.check_layout("wrong-input").await;
     let hostile = "\"><img src=x onerror=alert(1)></title><script>alert(2)</script>";
     propose(&browser, "alice", hostile, "1").await;
-    browser.until("h1", hostile).await;
-    browser.look("long-reference").await;
+    browser.wait_for_text("h1", hostile).await;
+    browser.check_layout("long-reference").await;
     browser.follow("Blotter").await;
-    browser.until("#settlements", hostile).await;
+    browser.wait_for_text("#settlements", hostile).await;
     assert_eq!(browser.evaluate("return document.querySelectorAll('main :is(img, script)').length").await, 0);
-    browser.go("/batches/999999").await;
-    browser.until(".problem", "no batch 999999").await;
-    browser.look("problem").await;
+    browser.navigate("/batches/999999").await;
+    browser.wait_for_text(".problem", "no batch 999999").await;
+    browser.check_layout("problem").await;
     browser.click(".who button").await;
     browser.send(&[("token", "guessed")]).await;
-    browser.until("#token-hint", "does not recognise").await;
-    browser.look("sign-in").await;
+    browser.wait_for_text("#token-hint", "does not recognise").await;
+    browser.check_layout("sign-in").await;
     browser.close().await;
 }
 
@@ -207,58 +207,58 @@ async fn a_key_stays_in_the_browser_and_a_lost_race_is_shown() {
     browser.follow("Parties").await;
     browser.send(&[("key", "browser"), ("name", "carol")]).await;
     browser.confirm("This browser will store").await;
-    browser.until("[data-key]", "in this browser").await;
-    browser.look("parties").await;
+    browser.wait_for_text("[data-key]", "in this browser").await;
+    browser.check_layout("parties").await;
     assert_eq!(std::fs::read_to_string(browser.downloaded("carol.key").await).unwrap().len(), 65);
     assert!(!browser.file("ledger/desk/keys/carol.key").exists());
     pay(&browser, "alice", "carol", "To Carol", "100").await;
-    browser.until("h1", "settled").await;
+    browser.wait_for_text("h1", "settled").await;
 
     // Both proposals are prepared before either is signed, so they spend the same position.
     let first = browser.driver.window().await.unwrap();
     enter_proposal(&browser, "carol", "C-1", "30").await;
-    browser.until(".words", "carol pays 30.00 USD to bob").await;
-    browser.look("signing").await;
+    browser.wait_for_text(".words", "carol pays 30.00 USD to bob").await;
+    browser.check_layout("signing").await;
     browser.driver.switch_to_window(browser.driver.new_window().await.unwrap()).await.unwrap();
     enter_proposal(&browser, "carol", "C-2", "40").await;
     browser.click("#signing button").await;
     browser.click("[value=accept]").await;
     browser.confirm("would accept").await;
-    browser.until("h1", "C-2 settled").await;
+    browser.wait_for_text("h1", "C-2 settled").await;
     browser.driver.switch_to_window(first).await.unwrap();
     browser.click("#signing button").await;
-    browser.until(".problem", "206 InputSpent").await;
+    browser.wait_for_text(".problem", "206 InputSpent").await;
 
     browser.follow("Ledger").await;
-    let races = browser.until("#races", "to carol").await;
+    let races = browser.wait_for_text("#races", "to carol").await;
     assert!(races.contains("a position in USD") && races.contains("serial"), "{races}");
-    browser.look("races").await;
+    browser.check_layout("races").await;
     browser.click(".heat a").await;
-    browser.until("table", "206 InputSpent lost to").await;
-    browser.look("batch").await;
-    browser.go("/?party=carol").await;
-    assert!(browser.until("#positions", "60.00 USD").await.contains("5 BOND"));
+    browser.wait_for_text("table", "206 InputSpent lost to").await;
+    browser.check_layout("batch").await;
+    browser.navigate("/?party=carol").await;
+    assert!(browser.wait_for_text("#positions", "60.00 USD").await.contains("5 BOND"));
     browser.close().await;
 }
 
 /// Uploads a file by simulating drag and drop.
 async fn drop_file(browser: &Browser, name: &str, content: &[u8]) {
     std::fs::write(browser.file(name), content).unwrap();
-    browser.go("/files").await;
+    browser.navigate("/files").await;
     let data = serde_json::json!({ "items": [], "files": [browser.file(name)], "dragOperationsMask": 1 });
     for event in ["dragEnter", "dragOver", "drop"] {
         browser
             .devtools("Input.dispatchDragEvent", serde_json::json!({ "type": event, "x": 600, "y": 250, "data": data }))
             .await;
     }
-    browser.until("h1", name).await;
+    browser.wait_for_text("h1", name).await;
 }
 
 #[tokio::test]
 async fn a_spreadsheet_of_ten_thousand_trades_is_dropped_and_settles_once() {
     let browser = Browser::with_example().await;
     browser.follow("Files").await;
-    browser.look("files").await;
+    browser.check_layout("files").await;
     let mut file =
         b"Gesch\xe4fte vom 24.12.;;;;;;\r\n;;;;;;\r\nReference;Buyer;Seller;Quantity;Security;Amount;Currency\r\n"
             .to_vec();
@@ -266,70 +266,73 @@ async fn a_spreadsheet_of_ten_thousand_trades_is_dropped_and_settles_once() {
     file.extend(b"T-0;Alice;Bbo;2;BOND;1,00;USD\r\n");
     for (name, state) in [("trades.csv", "checked, not settled"), ("again.csv", "already settled")] {
         drop_file(&browser, name, &file).await;
-        browser.until("h1", state).await;
-        browser.until("#lines", "1200.50 USD").await;
-        browser.until("#failed", "bbo").await;
-        browser.look(&format!("checked-{name}")).await;
+        browser.wait_for_text("h1", state).await;
+        browser.wait_for_text("#lines", "1200.50 USD").await;
+        browser.wait_for_text("#failed", "bbo").await;
+        browser.check_layout(&format!("checked-{name}")).await;
         browser.click("[value=settle]").await;
-        browser.until("h1", "done, with failures").await;
-        assert_eq!(browser.until("[data-count=settled]", "").await, "10000");
+        browser.wait_for_text("h1", "done, with failures").await;
+        assert_eq!(browser.wait_for_text("[data-count=settled]", "").await, "10000");
     }
-    browser.look("settled-file").await;
+    browser.check_layout("settled-file").await;
     browser.click("#answer").await;
-    let answer = std::fs::read(browser.downloaded("again-answer.csv").await).unwrap();
-    assert_eq!(String::from_utf8_lossy(&answer).matches(";settled;").count(), 10_000);
+    let response = std::fs::read(browser.downloaded("again-answer.csv").await).unwrap();
+    assert_eq!(String::from_utf8_lossy(&response).matches(";settled;").count(), 10_000);
     browser.follow("Blotter").await;
-    assert!(browser.until("#positions", "980000 BOND").await.contains("12005000.00 USD"));
-    browser.look("full-blotter").await;
+    assert!(browser.wait_for_text("#positions", "980000 BOND").await.contains("12005000.00 USD"));
+    browser.check_layout("full-blotter").await;
     browser.click("#settlements a").await;
-    browser.until("#proof", "Anyone can verify").await;
-    assert_eq!(browser.until("#life", "only this settlement's amounts").await.matches("\n2 BOND").count(), 2);
-    browser.look("shared-settlement").await;
+    browser.wait_for_text("#proof", "Anyone can verify").await;
+    assert_eq!(
+        browser.wait_for_text("#life", "only this settlement's amounts").await.matches("\n2 BOND").count(),
+        2
+    );
+    browser.check_layout("shared-settlement").await;
     browser.follow("Ledger").await;
-    browser.look("busy-ledger").await;
+    browser.check_layout("busy-ledger").await;
 
     drop_file(&browser, "doubtful.csv", b"reference;payer;payee;amount;currency\nP-1;alice;bob;1,500;USD\n").await;
-    browser.until("legend", "is ambiguous").await;
-    browser.look("question").await;
+    browser.wait_for_text("legend", "is ambiguous").await;
+    browser.check_layout("question").await;
     browser.click("[value=comma]").await;
     browser.click("#next button").await;
-    browser.until("#lines", "1.50 USD").await;
+    browser.wait_for_text("#lines", "1.50 USD").await;
     drop_file(&browser, "trades.xlsx", b"PK\x03\x04\x14\0\0\0").await;
-    browser.until(".problem", "CSV").await;
+    browser.wait_for_text(".problem", "CSV").await;
     browser.close().await;
 }
 
 /// Queues an instruction through a form prefilled from `parameters`, and waits for it to reach `state`.
-async fn keep(browser: &Browser, reference: &str, parameters: &str, state: &str) {
-    browser.go(&format!("/instructions/new?{parameters}")).await;
+async fn queue(browser: &Browser, reference: &str, parameters: &str, state: &str) {
+    browser.navigate(&format!("/instructions/new?{parameters}")).await;
     browser.send(&[("reference", reference)]).await;
     browser.confirm("will queue").await;
-    browser.until("h1", &format!("{reference} {state}")).await;
+    browser.wait_for_text("h1", &format!("{reference} {state}")).await;
 }
 
 #[tokio::test]
-async fn a_person_clears_what_today_shows() {
+async fn a_user_resolves_the_exceptions_on_the_today_page() {
     let browser = Browser::with_example().await;
     browser.follow("Settings").await;
     browser.fill(&[("approval_above", "1000000.00 USD")]).await;
-    browser.look("settings").await;
+    browser.check_layout("settings").await;
     browser.send(&[("time_zone", "Europe/Zurich")]).await;
-    browser.until("#review", "Europe/Zurich").await;
-    browser.look("settings-review").await;
+    browser.wait_for_text("#review", "Europe/Zurich").await;
+    browser.check_layout("settings-review").await;
     browser.confirm("1000000.00 USD").await;
-    browser.until("h1", "Settings").await;
+    browser.wait_for_text("h1", "Settings").await;
     browser.follow("Parties").await;
     browser.send(&[("token", "checker"), ("party", "alice")]).await;
     browser.confirm("only the activity of alice").await;
-    let checker = browser.until("#secret", "seriatim_").await;
+    let checker = browser.wait_for_text("#secret", "seriatim_").await;
 
     enter_payment(&browser, "alice", "bob", "PAY-7", "50000000").await;
     browser.click("#keep").await;
-    browser.until("#last_day-hint", "30 days").await;
-    browser.look("keep").await;
+    browser.wait_for_text("#last_day-hint", "30 days").await;
+    browser.check_layout("keep").await;
     browser.click("main button.primary").await;
     browser.confirm("another token has approved it").await;
-    browser.until("h1", "PAY-7 awaiting approval").await;
+    browser.wait_for_text("h1", "PAY-7 awaiting approval").await;
     let trade = |party: &str, other: &str, [deliver, receive]: [&str; 2]| {
         let [deliver, receive] = [deliver, receive].map(|amount| amount.split_once(' ').unwrap());
         format!(
@@ -337,10 +340,10 @@ async fn a_person_clears_what_today_shows() {
             deliver.0, deliver.1, receive.0, receive.1
         )
     };
-    keep(&browser, "A-1", &trade("alice", "bob", ["1000.50 USD", "5 BOND"]), "unmatched").await;
-    keep(&browser, "B-1", &trade("bob", "alice", ["5 BOND", "1000.00 USD"]), "unmatched").await;
-    browser.look("instruction").await;
-    keep(
+    queue(&browser, "A-1", &trade("alice", "bob", ["1000.50 USD", "5 BOND"]), "unmatched").await;
+    queue(&browser, "B-1", &trade("bob", "alice", ["5 BOND", "1000.00 USD"]), "unmatched").await;
+    browser.check_layout("instruction").await;
+    queue(
         &browser,
         "B-2",
         "action=pay&party=bob&counterparty=alice&deliver=400&deliver_asset=USD",
@@ -348,48 +351,48 @@ async fn a_person_clears_what_today_shows() {
     )
     .await;
     browser.follow("Today").await;
-    browser.until("#lacking_funds", "has 0.00 USD available").await;
-    browser.look("today").await;
+    browser.wait_for_text("#lacking_funds", "has 0.00 USD available").await;
+    browser.check_layout("today").await;
 
     browser.click("[aria-label='Amend B-1']").await;
     browser.fill(&[("receive", "1000.50 USD")]).await;
-    browser.look("amend").await;
+    browser.check_layout("amend").await;
     browser.send(&[]).await;
     browser.confirm("You are about to amend").await;
-    browser.until("h1", "B-1 settled").await;
+    browser.wait_for_text("h1", "B-1 settled").await;
     browser.click("#settlement").await;
-    browser.until("#life", "Settled").await;
+    browser.wait_for_text("#life", "Settled").await;
     browser.follow("Today").await;
     // the trade has brought the cash that B-2 waited for
-    browser.until("#sums", "3 of 4 settled").await;
+    browser.wait_for_text("#sums", "3 of 4 settled").await;
     let file = b"reference,payer,payee,amount\nF-1,alice,bob,600000.00 USD\nF-2,alice,bob,600000.00 USD\n";
     drop_file(&browser, "large.csv", file).await;
-    browser.until("h1", "checked, not settled").await;
+    browser.wait_for_text("h1", "checked, not settled").await;
     browser.click("[value=settle]").await;
-    browser.until("h1", "awaiting approval").await;
+    browser.wait_for_text("h1", "awaiting approval").await;
     browser.click(".who button").await;
-    browser.until("h1", "Sign in").await;
+    browser.wait_for_text("h1", "Sign in").await;
     browser.send(&[("token", &checker)]).await;
-    browser.until("#sums", "1 of 4 settled").await;
-    browser.look("today-of-a-member").await;
+    browser.wait_for_text("#sums", "1 of 4 settled").await;
+    browser.check_layout("today-of-a-member").await;
     browser.click("#attention a[href$='/approve']").await;
-    browser.until("#approval", "1200000.00 USD").await;
-    browser.look("file-approval").await;
+    browser.wait_for_text("#approval", "1200000.00 USD").await;
+    browser.check_layout("file-approval").await;
     browser.click("#confirm").await;
-    browser.until("#approval", "No instruction in this file is awaiting").await;
+    browser.wait_for_text("#approval", "No instruction in this file is awaiting").await;
     browser.follow("Today").await;
-    browser.until("#sums", "3 of 4 settled").await;
+    browser.wait_for_text("#sums", "3 of 4 settled").await;
     browser.click("[value=approve]").await;
     browser.confirm("alice pays 50000000.00 USD to bob").await;
-    browser.until("#history", "checker approved it").await;
-    browser.until("h1", "PAY-7 settled").await;
+    browser.wait_for_text("#history", "checker approved it").await;
+    browser.wait_for_text("h1", "PAY-7 settled").await;
     browser.follow("Instructions").await;
-    browser.until("#found", "A-1").await;
-    browser.look("instructions").await;
+    browser.wait_for_text("#found", "A-1").await;
+    browser.check_layout("instructions").await;
     browser.follow("Statements").await;
-    browser.until("main", "PAY-7").await;
-    browser.look("statement").await;
-    browser.go("/failures").await;
-    browser.look("failures").await;
+    browser.wait_for_text("main", "PAY-7").await;
+    browser.check_layout("statement").await;
+    browser.navigate("/failures").await;
+    browser.check_layout("failures").await;
     browser.close().await;
 }
