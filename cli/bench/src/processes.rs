@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::param::{clock_ticks_per_second, page_size};
+use procfs::process::Process;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 use crate::report::{ProcessMetrics, ProcessSample, Report, Resources, u64_to_f64};
@@ -75,13 +75,11 @@ pub async fn sample(monitored: &[MonitoredProcess], begin: Instant, duration: Du
 /// Returns a process's CPU time in seconds and resident memory in bytes, or `None` if the process has exited.
 #[must_use]
 pub fn usage(pid: u32) -> Option<(f64, u64)> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // the process's name, in parentheses, may contain anything; proc(5) counts fields from 1, and the third follows the name
-    let (_, fields) = stat.rsplit_once(')')?;
-    let field = |number: usize| fields.split_ascii_whitespace().nth(number - 3)?.parse::<u64>().ok();
-    let (user, system, pages) = (field(14)?, field(15)?, field(24)?);
-    let page_bytes = u64::try_from(page_size()).ok()?;
-    Some((u64_to_f64(user + system) / u64_to_f64(clock_ticks_per_second()), pages * page_bytes))
+    let stat = Process::new(pid.try_into().ok()?).ok()?.stat().ok()?;
+    Some((
+        u64_to_f64(stat.utime + stat.stime) / u64_to_f64(procfs::ticks_per_second()),
+        stat.rss * procfs::page_size(),
+    ))
 }
 
 /// Adds the processes' resources to the report, in total and per committed transaction.

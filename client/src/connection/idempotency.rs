@@ -1,5 +1,5 @@
-//! Decides whether a write repeats an earlier one. [`crate::settle`], the desk and the wallet share these rules, so that
-//! none of them pays again for a reference that another has used.
+//! Decides whether a write repeats an earlier one. [`crate::settle`] and the wallet share these rules, and the desk shares
+//! their comparison of legs, so that none of them pays again for a reference that another has used.
 
 use ledger::reference_retention::ReferenceStatus;
 use ledger::{EventKind, Leg, Party, SettlementEvent, SettlementReference};

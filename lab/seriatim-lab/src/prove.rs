@@ -1,4 +1,4 @@
-//! The report of the proving benchmark: measurements of each proving mode, with an older prover's times for comparison.
+//! The report of the proving benchmark: measurements of each proving mode.
 
 use serde::Serialize;
 
@@ -106,24 +106,6 @@ pub struct ProveRow {
     pub without_solver_percent: f64,
 }
 
-/// A measurement of an older prover on this class of machine. It used a fresh solver, and weaker constraints.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize)]
-pub struct OlderProverTiming {
-    /// Number of transactions.
-    pub transactions: usize,
-    /// The running time in seconds, until the prover finished or was stopped.
-    pub seconds: f64,
-    /// Whether the prover finished before it was stopped.
-    pub finished: bool,
-}
-
-/// The times that an older prover took for one batch. That prover starts a new solver for each batch and has no cache.
-pub const OLDER_PROVER_TIMINGS: [OlderProverTiming; 3] = [
-    OlderProverTiming { transactions: 100, seconds: 0.306, finished: true },
-    OlderProverTiming { transactions: 200, seconds: 1.53, finished: true },
-    OlderProverTiming { transactions: 1_000, seconds: 120.0, finished: false },
-];
-
 /// A linear fit of proving time to the number of transactions (seconds = constant + slope · transactions) that
 /// minimises the squared relative errors.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -190,8 +172,8 @@ pub struct ProveReport {
     pub fits: Vec<TimeFit>,
     /// How memory use grows with the number of transactions.
     pub memory_fit: Option<MemoryFit>,
-    /// The older prover's measurements.
-    pub older: [OlderProverTiming; 3],
+    /// Always empty. The field remains for programs that read the JSON report.
+    pub older: [(); 0],
     /// The results for a block, if one was given.
     pub block: Option<BlockResults>,
     /// The results for recorded evidence, if it was given.

@@ -1,8 +1,9 @@
 //! CPU time and wait time by pipeline stage.
 
+use std::fmt;
 use std::time::Duration;
-use std::{fmt, fs};
 
+use procfs::process::{Process, Task};
 use seams::stages::Stage;
 
 use super::MetricsWriter;
@@ -32,20 +33,18 @@ struct BackgroundThread {
 /// Reads the CPU and wait times of RocksDB's background threads from the kernel, because those threads run no
 /// instrumented code. The threads last as long as the process.
 fn rocksdb_threads() -> Vec<BackgroundThread> {
-    let read = |thread: fs::DirEntry| {
-        let file = |name| fs::read_to_string(thread.path().join(name)).ok();
-        let stage = match file("comm")?.strip_prefix("rocksdb:")?.trim() {
+    let read = |thread: Task| {
+        let stat = thread.stat().ok()?;
+        let stage = match stat.comm.strip_prefix("rocksdb:")? {
             "high" => Stage::Flush,
             _ => Stage::Compaction,
         };
-        if let Some(statistics) = file("schedstat") {
-            let mut times = statistics.split_whitespace().map(|nanos| nanos.parse().ok().map(Duration::from_nanos));
-            return Some(BackgroundThread { stage, cpu: times.next()??, cpu_wait: times.next()?? });
+        if let Ok(times) = thread.schedstat() {
+            let (cpu, cpu_wait) = (Duration::from_nanos(times.sum_exec_runtime), Duration::from_nanos(times.run_delay));
+            return Some(BackgroundThread { stage, cpu, cpu_wait });
         }
-        // user and system time are fields 14 and 15 in proc(5); these threads' names have no spaces
-        let ticks: u64 = file("stat")?.split(' ').skip(13).take(2).flat_map(str::parse::<u64>).sum();
-        let cpu = Duration::from_millis(ticks * 1_000 / rustix::param::clock_ticks_per_second());
+        let cpu = Duration::from_millis((stat.utime + stat.stime) * 1_000 / procfs::ticks_per_second());
         Some(BackgroundThread { stage, cpu, cpu_wait: Duration::ZERO })
     };
-    fs::read_dir("/proc/self/task").into_iter().flatten().flatten().filter_map(read).collect()
+    Process::myself().and_then(|process| process.tasks()).into_iter().flatten().flatten().filter_map(read).collect()
 }

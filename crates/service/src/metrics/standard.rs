@@ -1,15 +1,13 @@
 //! The metrics that Prometheus' client libraries give every process, under their usual names.
 
+use std::fmt;
 use std::time::Duration;
-use std::{fmt, fs};
 
+use procfs::process::Process;
 use rustix::process::{Resource, getrlimit};
 use rustix::time::ClockId;
 
 use super::{Metrics, MetricsWriter, count};
-
-/// The index of the start time in `/proc/self/stat`, counted from the field after the command name.
-const START_TIME_FIELD_INDEX: usize = 19;
 
 /// The kernel's metrics for this process.
 #[derive(Debug, Default)]
@@ -30,35 +28,19 @@ impl StandardMetrics {
     }
 
     fn try_read() -> Option<Self> {
-        let page_bytes = u64::try_from(rustix::param::page_size()).ok()?;
-        let memory = parse_numbers(&fs::read_to_string("/proc/self/statm").ok()?);
-        let [total_pages, resident_pages] = *memory.first_chunk()?;
+        let process = Process::myself().ok()?;
+        let (stat, memory) = (process.stat().ok()?, process.statm().ok()?);
+        let since_boot = Duration::from_millis(stat.starttime.saturating_mul(1_000) / procfs::ticks_per_second());
         let cpu_clock = rustix::time::clock_gettime(ClockId::ProcessCPUTime);
         Some(Self {
             cpu_time: Duration::new(cpu_clock.tv_sec.try_into().ok()?, cpu_clock.tv_nsec.try_into().ok()?),
-            start_time: process_start_time()?,
-            resident_bytes: resident_pages.saturating_mul(page_bytes),
-            virtual_bytes: total_pages.saturating_mul(page_bytes),
-            open_files: count(fs::read_dir("/proc/self/fd").ok()?.count()),
+            start_time: Duration::from_secs(procfs::boot_time_secs().ok()?) + since_boot,
+            resident_bytes: memory.resident.saturating_mul(procfs::page_size()),
+            virtual_bytes: stat.vsize,
+            open_files: count(process.fd_count().ok()?),
             open_files_max: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),
         })
     }
-}
-
-/// When this process started, in Unix time.
-fn process_start_time() -> Option<Duration> {
-    let system = fs::read_to_string("/proc/stat").ok()?;
-    let boot = system.lines().find_map(|line| line.strip_prefix("btime "))?.parse().ok()?;
-    // The command name may contain any character, but no later field contains a parenthesis.
-    let process = fs::read_to_string("/proc/self/stat").ok()?;
-    let (_, fields) = process.rsplit_once(')')?;
-    let ticks: u64 = fields.split_whitespace().nth(START_TIME_FIELD_INDEX)?.parse().ok()?;
-    let since_boot = Duration::from_millis(ticks.saturating_mul(1_000) / rustix::param::clock_ticks_per_second());
-    Some(Duration::from_secs(boot) + since_boot)
-}
-
-fn parse_numbers(line: &str) -> Vec<u64> {
-    line.split_whitespace().filter_map(|number| number.parse().ok()).collect()
 }
 
 impl Metrics for StandardMetrics {

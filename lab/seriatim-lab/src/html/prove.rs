@@ -128,14 +128,10 @@ fn charts(report: &ProveReport) -> [Chart; 3] {
     };
     let per_transaction =
         |row: &ProveRow| row.seconds * 1e6 / bench::report::u64_to_f64(u64::try_from(row.transactions).unwrap_or(1));
-    let older = report.older.iter().map(|figure| {
-        let count = bench::report::usize_to_f64(figure.transactions);
-        (count.log10(), figure.seconds * 1e6 / count)
-    });
+
     let time = Chart::new("Time per transaction by size", "transactions, powers of ten", "µs per transaction")
         .logarithmic()
-        .lines(by_size(&per_transaction))
-        .line(ChartLine::new("the older prover (its last run did not finish)", older.collect()));
+        .lines(by_size(&per_transaction));
     let warm = report.rows.iter().filter(is_in_size_sweep).filter(|row| row.proving_mode == ProvingMode::WarmCache);
     let points = warm.map(|row| (size(row).log10(), row.resident_mib)).collect();
     let memory = Chart::new("Resident memory by size", "transactions, powers of ten", "MiB")

@@ -6,9 +6,7 @@ mod generator;
 
 use std::time::Duration;
 
-use crate::prove::{
-    BlockResults, OLDER_PROVER_TIMINGS, ProveReport, ProveRow, ProveWorkload, ProvingMode, memory_fit, time_fit,
-};
+use crate::prove::{BlockResults, ProveReport, ProveRow, ProveWorkload, ProvingMode, memory_fit, time_fit};
 use bench::report::u64_to_f64;
 use checker::collect::{self, BatchClaims};
 use checker::{Chunk, Replay, Verdict};
@@ -72,7 +70,7 @@ pub fn prove(options: &ProveOptions, progress: &mut dyn FnMut(usize, usize)) -> 
         rows: Vec::new(),
         fits: Vec::new(),
         memory_fit: None,
-        older: OLDER_PROVER_TIMINGS,
+        older: [],
         block: None,
         recorded: None,
         transactions: 0,
@@ -162,9 +160,7 @@ impl ThreadCpuTime {
 }
 
 fn resident_mib() -> f64 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let line = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap_or_default();
-    line.split_whitespace().nth(1).and_then(|kib| kib.parse::<f64>().ok()).unwrap_or_default() / 1024.0
+    bench::processes::usage(std::process::id()).map_or(0.0, |(_, bytes)| u64_to_f64(bytes) / 1024.0 / 1024.0)
 }
 
 fn count_as_f64(count: usize) -> f64 {

@@ -183,10 +183,7 @@ fn print(report: &ProveReport) {
     if let Some(fit) = &report.memory_fit {
         println!("  growth, memory: {}", prove_memory_growth(fit));
     }
-    for figure in &report.older {
-        let result = if figure.finished { "" } else { ", no result" };
-        println!("  the older prover: {} transactions in {:.3} s{result}", figure.transactions, figure.seconds);
-    }
+
     if let Some(block) = &report.block {
         let yes_or_no = |holds: bool| if holds { "yes" } else { "NO" };
         println!("  block: {} transactions, all proved: {}", block.transactions, yes_or_no(block.proved));
