@@ -28,8 +28,8 @@ scenarios! {
     an_idle_node_that_can_connect_to_nobody_is_not_ready;
     a_node_without_validators_gets_certificates_from_peers, NoPeerCertificates => "does not settle";
     a_governed_ledger_settles_without_validators_and_over_a_relay, NoPeerCertificates => "does not settle";
-    an_idle_node_is_not_ready_if_only_it_gets_no_certificates;
-    nodes_stay_ready_and_warn_if_none_gets_certificates;
+    an_idle_node_that_alone_cannot_get_certificates_is_not_ready;
+    nodes_stay_ready_and_warn_if_none_can_get_certificates;
     slow_validators_never_make_every_node_unready;
 }
 
