@@ -5,8 +5,8 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use client::{BatchStream, EventStream, LedgerApi, UpdateStream};
-use futures::future::BoxFuture;
+use client::testkit::{Interceptor, NodeCall, ResponseFuture};
+use client::{BatchStream, LedgerApi};
 use futures::{FutureExt, StreamExt};
 use proto::convert::{Answer, SubmissionResult};
 use proto::{Problem, wire};
@@ -38,8 +38,6 @@ pub(crate) struct RecordingNode {
     pub(crate) journal: Arc<dyn SubmissionJournal>,
 }
 
-type ApiFuture<T> = BoxFuture<'static, Result<T, Problem>>;
-
 fn admit(journal: &Arc<dyn SubmissionJournal>, request: &wire::SubmitRequest) -> bool {
     request.submissions.iter().all(|submission| journal.admit(&submission.transactions))
 }
@@ -53,16 +51,12 @@ fn record_response(journal: &Arc<dyn SubmissionJournal>, response: &Result<wire:
     }
 }
 
-macro_rules! forward {
-    ($($name:ident($request:ident) -> $response:ty;)+) => {
-        $(fn $name(&self, request: wire::$request) -> ApiFuture<$response> {
-            self.node.$name(request)
-        })+
-    };
-}
+impl Interceptor for RecordingNode {
+    fn intercept<T: Send + 'static>(&self, _method: &'static str, call: impl NodeCall<T>) -> ResponseFuture<T> {
+        call(&*self.node)
+    }
 
-impl LedgerApi for RecordingNode {
-    fn submit(&self, request: wire::SubmitRequest) -> ApiFuture<wire::SubmitResponse> {
+    fn submit(&self, request: wire::SubmitRequest) -> ResponseFuture<wire::SubmitResponse> {
         if !admit(&self.journal, &request) {
             return std::future::pending().boxed();
         }
@@ -70,7 +64,7 @@ impl LedgerApi for RecordingNode {
         response.inspect(move |response| record_response(&journal, response)).boxed()
     }
 
-    fn submit_batches(&self) -> ApiFuture<BatchStream> {
+    fn submit_batches(&self) -> ResponseFuture<BatchStream> {
         let (journal, opened) = (Arc::clone(&self.journal), self.node.submit_batches());
         async move {
             let BatchStream { outgoing: upstream, incoming } = opened.await?;
@@ -87,28 +81,5 @@ impl LedgerApi for RecordingNode {
             Ok(BatchStream { outgoing, incoming })
         }
         .boxed()
-    }
-
-    forward! {
-        get_transaction(GetTransactionRequest) -> wire::TransactionStatus;
-        get_receipt(GetReceiptRequest) -> wire::GetReceiptResponse;
-        get_head(GetHeadRequest) -> wire::GetHeadResponse;
-        get_consistency(GetConsistencyRequest) -> wire::GetConsistencyResponse;
-        list_holdings(ListHoldingsRequest) -> wire::ListHoldingsResponse;
-        list_proposals(ListProposalsRequest) -> wire::ListProposalsResponse;
-        get_cluster(GetClusterRequest) -> wire::ClusterInfo;
-        find_reference(FindReferenceRequest) -> wire::FindReferenceResponse;
-        get_reference(FindReferenceRequest) -> wire::ReferenceStatus;
-        get_asset(GetAssetRequest) -> wire::GetAssetResponse;
-        get_asset_status(GetAssetRequest) -> wire::AssetStatus;
-        get_balances(GetBalancesRequest) -> wire::Balances;
-        find_position(FindPositionRequest) -> wire::LogPosition;
-        get_references(GetReferencesRequest) -> wire::ReferenceStatuses;
-        watch_changes(WatchEventsRequest) -> client::ChangeStream;
-        get_policies(GetPoliciesRequest) -> wire::GetPoliciesResponse;
-        list_policy_changes(ListPolicyChangesRequest) -> wire::ListPolicyChangesResponse;
-        get_policy_statement(GetPolicyStatementRequest) -> wire::GetPolicyStatementResponse;
-        watch_updates(WatchUpdatesRequest) -> UpdateStream;
-        watch_events(WatchEventsRequest) -> EventStream;
     }
 }

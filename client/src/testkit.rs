@@ -21,6 +21,7 @@ mod state;
 mod references;
 mod node;
 mod grpc;
+mod interceptor;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard};
@@ -43,6 +44,7 @@ use crate::funding::strategy::{Cost, CostModel, WorkClock};
 use state::LocalLedgerState;
 
 pub use grpc::serve_grpc;
+pub use interceptor::{APPLICATION_METHODS, Interceptor, NodeCall, ResponseFuture};
 pub use node::{LocalNode, Mishap};
 
 /// The initial time of a ledger's clock: 2026-01-01 00:00 UTC.

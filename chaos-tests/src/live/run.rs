@@ -7,6 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use client::testkit::Interceptor;
 use client::{Access, Client};
 use ledger::Limits;
 use seams::SystemClock;
@@ -367,7 +368,7 @@ async fn run_under_faults(
 }
 
 fn start_books(context: &Arc<ClientContext>, access: &Access) -> anyhow::Result<Bookkeeping> {
-    let recorded = |node| Arc::new(RecordingNode { node, journal: context.clone() });
+    let recorded = |node| RecordingNode { node, journal: context.clone() }.into_node();
     let nodes: Vec<_> = access
         .addresses
         .iter()

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use client::strategy::{CoSigner, Request, Settled, SignsAll, Strategy, StrategyOptions, Unsettled, open};
+use client::testkit::Interceptor;
 use client::{Client, ClientBuilder, Consistency, Key, LedgerApi, Proposal};
 use futures::future::join_all;
 use ledger::{AssetType, Intent, Leg, Party, Quantity, Sequence, Terms, TermsAction, TermsId, TransactionId};
@@ -223,7 +224,7 @@ pub(super) fn recording_client(
     client: ClientBuilder,
     nodes: impl IntoIterator<Item = Arc<dyn LedgerApi>>,
 ) -> anyhow::Result<Client> {
-    let nodes = nodes.into_iter().map(|node| Arc::new(RecordingNode { node, journal: context.clone() }));
+    let nodes = nodes.into_iter().map(|node| RecordingNode { node, journal: context.clone() }.into_node());
     Ok(nodes
         .fold(client, |client, node| client.node(node))
         .deadline(CALL_TIMEOUT)

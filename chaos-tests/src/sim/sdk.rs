@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use client::ClientBuilder;
 use client::settle::Ledger;
+use client::testkit::Interceptor;
 use conformance::{Driver, NoResponse, Response, Signal};
 use futures::future::{BoxFuture, FutureExt};
 use seams::{Address, TaskGroup};
@@ -100,7 +101,7 @@ impl SimEnvironment {
         for id in self.cluster.all_nodes() {
             let node =
                 Arc::new(SimNodeApi::new(&self.network, &self.cluster, &address(host), id).without_certificate());
-            client = client.node(Arc::new(RecordingNode { node, journal: Arc::clone(&self.journal) }));
+            client = client.node(RecordingNode { node, journal: Arc::clone(&self.journal) }.into_node());
         }
         if self.cluster.prunes_history() {
             client = client.validity(PRUNING_VALIDITY);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use client::testkit::Interceptor;
 use client::{Client, ClientBuilder};
 use ledger::{Limits, Rejection, Sequence, TransactionId};
 use proto::convert::{Answer, Decision};
@@ -80,7 +81,7 @@ pub(super) fn recorded_client(
     let mut client = Client::builder().deadline(DEADLINE).clock(Arc::new(NodeClock::exact(world)));
     for id in cluster.all_nodes() {
         let node = Arc::new(SimNodeApi::new(network, cluster, address, id).without_certificate());
-        client = client.node(Arc::new(RecordingNode { node, journal: Arc::clone(&journal) }));
+        client = client.node(RecordingNode { node, journal: Arc::clone(&journal) }.into_node());
     }
     client.sign_observed_head(true)
 }
@@ -110,7 +111,7 @@ pub(super) fn check(world: &Simulation, observations: &Observations, traders: &S
     let mut committed = Vec::new();
     for batch_number in 1..=observations.newest_batch() {
         let Some(batch) = observations.batch(batch_number) else {
-            return world.mark_undecided(format!("batch {batch_number} was forgotten before anybody saw it"));
+            return world.mark_undecided(format!("batch {batch_number} was pruned before it was observed"));
         };
         let decided = batch.records.iter().zip(batch.transactions(&Limits::V1).unwrap_or_default());
         let decided = decided.filter(|(record, _)| record.outcome.is_committed());

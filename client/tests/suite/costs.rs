@@ -5,11 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::settle::{Account, Asset, ErrorKind, Ledger, SwapStep, Trade};
-use client::testkit::{LocalLedger, LocalNode};
-use client::{BatchStream, ChangeStream, EventStream, Key, LedgerApi, Problem, UpdateStream};
-use futures::future::{BoxFuture, try_join_all};
+use client::testkit::{APPLICATION_METHODS, Interceptor, LocalLedger, LocalNode, NodeCall, ResponseFuture};
+use client::{BatchStream, Key, LedgerApi};
+use futures::future::try_join_all;
 use futures::{FutureExt, StreamExt, TryFutureExt};
-use proto::wire;
 use seams::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -23,49 +22,29 @@ struct MeteredNode {
     requests: Arc<Mutex<Vec<&'static str>>>,
 }
 
-macro_rules! metered {
-    ($($name:ident($request:ident) -> $response:ty;)+) => {$(
-        fn $name(&self, request: wire::$request) -> BoxFuture<'static, Result<$response, Problem>> {
-            self.requests.lock().push(stringify!($name));
-            self.node.$name(request).then(after_round_trip).boxed()
-        }
-    )+};
-}
-
 async fn after_round_trip<T>(response: T) -> T {
     sleep(ROUND_TRIP).await;
     response
 }
 
-impl LedgerApi for MeteredNode {
-    metered! {
-        find_position(FindPositionRequest) -> wire::LogPosition;
-        get_asset(GetAssetRequest) -> wire::GetAssetResponse;
-        get_asset_status(GetAssetRequest) -> wire::AssetStatus;
-        get_balances(GetBalancesRequest) -> wire::Balances;
-        get_cluster(GetClusterRequest) -> wire::ClusterInfo;
-        get_consistency(GetConsistencyRequest) -> wire::GetConsistencyResponse;
-        get_head(GetHeadRequest) -> wire::GetHeadResponse;
-        get_policies(GetPoliciesRequest) -> wire::GetPoliciesResponse;
-        get_receipt(GetReceiptRequest) -> wire::GetReceiptResponse;
-        get_reference(FindReferenceRequest) -> wire::ReferenceStatus;
-        get_references(GetReferencesRequest) -> wire::ReferenceStatuses;
-        get_transaction(GetTransactionRequest) -> wire::TransactionStatus;
-        list_holdings(ListHoldingsRequest) -> wire::ListHoldingsResponse;
-        list_proposals(ListProposalsRequest) -> wire::ListProposalsResponse;
-        submit(SubmitRequest) -> wire::SubmitResponse;
-        watch_changes(WatchEventsRequest) -> ChangeStream;
-        watch_events(WatchEventsRequest) -> EventStream;
-        watch_updates(WatchUpdatesRequest) -> UpdateStream;
+impl Interceptor for MeteredNode {
+    fn intercept<T: Send + 'static>(&self, method: &'static str, call: impl NodeCall<T>) -> ResponseFuture<T> {
+        self.requests.lock().push(method);
+        call(&*self.node).then(after_round_trip).boxed()
+    }
+
+    fn supports(method: &str) -> bool {
+        APPLICATION_METHODS.contains(&method)
+            && !matches!(method, "find_reference" | "list_policy_changes" | "get_policy_statement")
     }
 
     /// Accepts calls addressed to a ledger, as a real node does, so that the client need not recheck the node's
     /// identity after an idle period.
     fn addressed(&self, _ledger: proto::addressee::Addressee) -> Option<Arc<dyn LedgerApi>> {
-        Some(Arc::new(self.clone()))
+        Some(self.clone().into_node())
     }
 
-    fn submit_batches(&self) -> BoxFuture<'static, Result<BatchStream, Problem>> {
+    fn submit_batches(&self) -> ResponseFuture<BatchStream> {
         let delay =
             |it: BatchStream| BatchStream { incoming: it.incoming.map(after_round_trip).buffered(1_000).boxed(), ..it };
         self.node.submit_batches().map_ok(delay).boxed()
@@ -74,7 +53,7 @@ impl LedgerApi for MeteredNode {
 
 struct CostFixture {
     local: LocalLedger,
-    node: Arc<MeteredNode>,
+    node: MeteredNode,
     ledger: Ledger,
     alice: Account,
     bob: Account,
@@ -90,8 +69,12 @@ struct Cost {
     requests: Vec<&'static str>,
 }
 
-async fn connect(local: &LocalLedger, node: &Arc<MeteredNode>) -> Ledger {
-    Ledger::builder("costs").client(|client| client.node(node.clone()).clock(local.clock())).connect().await.unwrap()
+async fn connect(local: &LocalLedger, node: &MeteredNode) -> Ledger {
+    Ledger::builder("costs")
+        .client(|client| client.node(node.clone().into_node()).clock(local.clock()))
+        .connect()
+        .await
+        .unwrap()
 }
 
 fn key(number: u32) -> Key {
@@ -108,7 +91,7 @@ impl CostFixture {
     async fn open() -> Self {
         let local = LocalLedger::new("costs");
         local.set_incarnation([1; 16]);
-        let node = Arc::new(MeteredNode { node: local.node(), requests: Arc::default() });
+        let node = MeteredNode { node: local.node(), requests: Arc::default() };
         let ledger = connect(&local, &node).await;
         let alice = ledger.account(key(1)).await.unwrap();
         let bob = connect(&local, &node).await.account(key(2)).await.unwrap();

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::strategy::{Outbox, Request, SignsAll, StrategyOptions, open};
-use client::testkit::{LocalLedger, LocalNode, Mishap};
+use client::testkit::{Interceptor, LocalLedger, LocalNode, Mishap, NodeCall, ResponseFuture};
 use client::{
-    Account, AccountFault, BatchStream, Client, Consistency, LedgerApi, LedgerMismatch, Outcome, Problem,
-    SignedTransaction, Submitter, SubmitterOptions, UpdateStream,
+    Account, AccountFault, Client, Consistency, LedgerApi, LedgerMismatch, Outcome, Problem, SignedTransaction,
+    Submitter, SubmitterOptions, UpdateStream,
 };
-use futures::future::{BoxFuture, join_all, ready};
+use futures::future::{join_all, ready};
 use futures::{FutureExt, StreamExt, TryFutureExt, stream};
 use ledger::transaction::{ReceivedTransaction, SeenHead};
 use ledger::{AssetType, Hash, Sequence, TransactionId};
@@ -20,11 +20,9 @@ use seams::sync::Mutex;
 
 use crate::support::{describe_outcome, key, quantity, symbol};
 
-type ResponseFuture<T> = BoxFuture<'static, Result<T, Problem>>;
-
 /// An endpoint that counts requests for heads. Its update streams are silent, so that they do not refresh the client's head.
-#[derive(Debug)]
-struct CountingEndpoint(Mutex<EndpointState>);
+#[derive(Debug, Clone)]
+struct CountingEndpoint(Arc<Mutex<EndpointState>>);
 
 #[derive(Debug)]
 struct EndpointState {
@@ -35,8 +33,8 @@ struct EndpointState {
 }
 
 impl CountingEndpoint {
-    fn new(ledger: &LocalLedger) -> Arc<Self> {
-        Arc::new(Self(Mutex::new(EndpointState { node: ledger.node(), head_requests: 0, reported_head: None })))
+    fn new(ledger: &LocalLedger) -> Self {
+        Self(Arc::new(Mutex::new(EndpointState { node: ledger.node(), head_requests: 0, reported_head: None })))
     }
 
     fn state(&self) -> MutexGuard<'_, EndpointState> {
@@ -44,32 +42,19 @@ impl CountingEndpoint {
     }
 }
 
-macro_rules! forward {
-    ($($name:ident($request:ident) -> $response:ident;)+) => {$(
-        fn $name(&self, request: wire::$request) -> ResponseFuture<wire::$response> {
-            self.state().node.$name(request)
-        }
-    )+};
-}
+impl Interceptor for CountingEndpoint {
+    fn intercept<T: Send + 'static>(&self, _method: &'static str, call: impl NodeCall<T>) -> ResponseFuture<T> {
+        call(&*self.state().node)
+    }
 
-impl LedgerApi for CountingEndpoint {
-    forward! {
-        get_transaction(GetTransactionRequest) -> TransactionStatus;
-        get_receipt(GetReceiptRequest) -> GetReceiptResponse;
-        get_consistency(GetConsistencyRequest) -> GetConsistencyResponse;
-        list_holdings(ListHoldingsRequest) -> ListHoldingsResponse;
-        list_proposals(ListProposalsRequest) -> ListProposalsResponse;
-        get_cluster(GetClusterRequest) -> ClusterInfo;
+    fn supports(method: &str) -> bool {
+        method == "list_proposals"
     }
 
     fn submit(&self, request: wire::SubmitRequest) -> ResponseFuture<wire::SubmitResponse> {
         let reported = self.state().reported_head.clone();
         let response = self.state().node.submit(request);
         response.map_ok(|it| wire::SubmitResponse { seen_head: reported.unwrap_or(it.seen_head), ..it }).boxed()
-    }
-
-    fn submit_batches(&self) -> ResponseFuture<BatchStream> {
-        self.state().node.submit_batches()
     }
 
     fn get_head(&self, request: wire::GetHeadRequest) -> ResponseFuture<wire::GetHeadResponse> {
@@ -82,10 +67,11 @@ impl LedgerApi for CountingEndpoint {
     }
 }
 
-fn cluster<const N: usize>() -> (LocalLedger, [Arc<CountingEndpoint>; N], Client) {
+fn cluster<const N: usize>() -> (LocalLedger, [CountingEndpoint; N], Client) {
     let ledger = LocalLedger::new("heads");
     let endpoints = [(); N].map(|()| CountingEndpoint::new(&ledger));
-    let builder = endpoints.iter().fold(ledger.client_builder(), |builder, endpoint| builder.node(endpoint.clone()));
+    let builder =
+        endpoints.iter().fold(ledger.client_builder(), |builder, endpoint| builder.node(endpoint.clone().into_node()));
     let client = builder.sign_observed_head(true).prefer_leader(false).connect().unwrap();
     (ledger, endpoints, client)
 }

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use client::{BatchStream, EventStream, LedgerApi, Problem, UpdateStream};
-use futures::future::{BoxFuture, FutureExt, ready};
+use client::LedgerApi;
+use client::testkit::{APPLICATION_METHODS, Interceptor, NodeCall, ResponseFuture};
+use futures::future::{FutureExt, ready};
 use proto::addressee::Addressee;
-use proto::wire;
 use seams::Address;
 
 use super::venue::Venue;
@@ -30,11 +30,10 @@ impl VenueEndpoint {
     pub(super) fn new(venue: &Venue, client_address: &Address, index: usize) -> Self {
         Self { venue: venue.clone(), client_address: client_address.clone(), index, expected_ledger: None }
     }
+}
 
-    fn call<T: Send + 'static>(
-        &self,
-        call: impl FnOnce(SimNodeApi) -> BoxFuture<'static, Result<T, Problem>>,
-    ) -> BoxFuture<'static, Result<T, Problem>> {
+impl Interceptor for VenueEndpoint {
+    fn intercept<T: Send + 'static>(&self, _method: &'static str, call: impl NodeCall<T>) -> ResponseFuture<T> {
         let connection = self.venue.with_current(|incarnation| {
             self.expected_ledger
                 .iter()
@@ -44,7 +43,7 @@ impl VenueEndpoint {
                 .without_certificate())
         });
         match connection {
-            Ok(node) => call(node),
+            Ok(node) => call(&node),
             // A refusal must take virtual time too. Otherwise a client that retries immediately would keep the clock
             // from advancing.
             Err(refusal) => {
@@ -52,48 +51,12 @@ impl VenueEndpoint {
             }
         }
     }
-}
 
-macro_rules! forward {
-    ($($name:ident($request:ident) -> $response:ty;)+) => {
-        $(fn $name(&self, request: wire::$request) -> BoxFuture<'static, Result<$response, Problem>> {
-            self.call(|node| node.$name(request))
-        })+
-    };
-}
+    fn supports(method: &str) -> bool {
+        APPLICATION_METHODS.contains(&method) || matches!(method, "get_signed_description" | "get_proof_status")
+    }
 
-impl LedgerApi for VenueEndpoint {
     fn addressed(&self, ledger: Addressee) -> Option<Arc<dyn LedgerApi>> {
-        Some(Arc::new(Self { expected_ledger: Some(ledger), ..self.clone() }))
-    }
-
-    fn submit_batches(&self) -> BoxFuture<'static, Result<BatchStream, Problem>> {
-        self.call(|node| node.submit_batches())
-    }
-
-    forward! {
-        submit(SubmitRequest) -> wire::SubmitResponse;
-        get_transaction(GetTransactionRequest) -> wire::TransactionStatus;
-        get_receipt(GetReceiptRequest) -> wire::GetReceiptResponse;
-        get_head(GetHeadRequest) -> wire::GetHeadResponse;
-        get_consistency(GetConsistencyRequest) -> wire::GetConsistencyResponse;
-        list_holdings(ListHoldingsRequest) -> wire::ListHoldingsResponse;
-        list_proposals(ListProposalsRequest) -> wire::ListProposalsResponse;
-        get_cluster(GetClusterRequest) -> wire::ClusterInfo;
-        find_reference(FindReferenceRequest) -> wire::FindReferenceResponse;
-        get_reference(FindReferenceRequest) -> wire::ReferenceStatus;
-        get_asset_status(GetAssetRequest) -> wire::AssetStatus;
-        get_balances(GetBalancesRequest) -> wire::Balances;
-        find_position(FindPositionRequest) -> wire::LogPosition;
-        get_references(GetReferencesRequest) -> wire::ReferenceStatuses;
-        watch_changes(WatchEventsRequest) -> client::ChangeStream;
-        get_signed_description(GetAssetRequest) -> wire::GetSignedDescriptionResponse;
-        get_proof_status(GetProofStatusRequest) -> wire::ProofStatus;
-        get_asset(GetAssetRequest) -> wire::GetAssetResponse;
-        get_policies(GetPoliciesRequest) -> wire::GetPoliciesResponse;
-        list_policy_changes(ListPolicyChangesRequest) -> wire::ListPolicyChangesResponse;
-        get_policy_statement(GetPolicyStatementRequest) -> wire::GetPolicyStatementResponse;
-        watch_updates(WatchUpdatesRequest) -> UpdateStream;
-        watch_events(WatchEventsRequest) -> EventStream;
+        Some(Self { expected_ledger: Some(ledger), ..self.clone() }.into_node())
     }
 }

@@ -6,6 +6,7 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use client::party_file::{KeySource, PartyFile};
+use client::testkit::Interceptor;
 use client::{Client, ClientBuilder, Key, KeySigner, Signer};
 use desk_engine::{DeskDisk, DeskFault, Engine, EngineOptions, KeyService, MemoryDisk, PartyFiles, StrategyChoice};
 use seams::sync::Mutex;
@@ -165,7 +166,7 @@ impl DeskHost {
         let DeskHostInner { world, venue, address, clock, .. } = &*self.0;
         let client = client.clock(clock.clone()).entropy(Arc::new(world.fork()));
         (0..ENDPOINT_COUNT)
-            .fold(client, |client, index| client.node(Arc::new(VenueEndpoint::new(venue, address, index))))
+            .fold(client, |client, index| client.node(VenueEndpoint::new(venue, address, index).into_node()))
     }
 
     /// Starts the desk unless it is already running.

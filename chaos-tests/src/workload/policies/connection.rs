@@ -9,6 +9,7 @@ use std::time::Duration;
 use borsh::from_slice;
 use bytes::Bytes;
 use client::settle::{Ledger, LedgerBuilder};
+use client::testkit::Interceptor;
 use client::{ClientBuilder, Consistency, Context, LedgerApi, Problem, ProblemKind, TransactionBuilder};
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
@@ -128,7 +129,7 @@ impl PolicyConnection {
         let PolicyEnvironment { ledger, nodes, rng, started_at, has_p256, is_private } = environment;
         let journal =
             Arc::new(PolicyJournal { started_at, history: Mutex::default(), ignores_responses: false.into() });
-        let recorded = |node| -> Arc<dyn LedgerApi> { Arc::new(RecordingNode { node, journal: journal.clone() }) };
+        let recorded = |node| -> Arc<dyn LedgerApi> { RecordingNode { node, journal: journal.clone() }.into_node() };
         let nodes: Vec<_> = nodes.into_iter().map(recorded).collect();
         let ledger = ledger.client(|client| nodes.iter().cloned().fold(client, ClientBuilder::node));
         let ledger = ledger.timeout(SDK_TIMEOUT).connect().await?;

@@ -8,8 +8,9 @@ use bytes::Bytes;
 use chaos_tests::sim::access::SimNodeApi;
 use chaos_tests::sim::clock::NodeClock;
 use checker::Attestation;
-use client::{BatchStream, EvidenceStream, LedgerApi, Problem, ProblemKind, UpdateStream};
-use futures::future::{BoxFuture, FutureExt};
+use client::testkit::{Interceptor, NodeCall, ResponseFuture};
+use client::{EvidenceStream, LedgerApi, Problem, ProblemKind};
+use futures::future::FutureExt;
 use ledger::entry::{ConfigurationChange, KEEP_HISTORY_MS_MIN};
 use ledger::signature::SigningKey;
 use proto::wire;
@@ -49,37 +50,16 @@ struct DelayedNode {
     delays: Arc<Delays>,
 }
 
-macro_rules! forward {
-    ($($name:ident($request:ident) -> $response:ty;)+) => {
-        $(fn $name(&self, request: wire::$request) -> BoxFuture<'static, Result<$response, Problem>> {
-            self.node.$name(request)
-        })+
-    };
-}
-
-impl LedgerApi for DelayedNode {
-    forward! {
-        submit(SubmitRequest) -> wire::SubmitResponse;
-        get_transaction(GetTransactionRequest) -> wire::TransactionStatus;
-        get_receipt(GetReceiptRequest) -> wire::GetReceiptResponse;
-        get_head(GetHeadRequest) -> wire::GetHeadResponse;
-        get_consistency(GetConsistencyRequest) -> wire::GetConsistencyResponse;
-        list_holdings(ListHoldingsRequest) -> wire::ListHoldingsResponse;
-        watch_updates(WatchUpdatesRequest) -> UpdateStream;
-        get_cluster(GetClusterRequest) -> wire::ClusterInfo;
-        get_attestation(GetAttestationRequest) -> wire::GetAttestationResponse;
-        list_attestations(ListAttestationsRequest) -> wire::ListAttestationsResponse;
-        get_proof_status(GetProofStatusRequest) -> wire::ProofStatus;
+impl Interceptor for DelayedNode {
+    fn intercept<T: Send + 'static>(&self, _method: &'static str, call: impl NodeCall<T>) -> ResponseFuture<T> {
+        call(&self.node)
     }
 
-    fn submit_batches(&self) -> BoxFuture<'static, Result<BatchStream, Problem>> {
-        self.node.submit_batches()
+    fn supports(method: &str) -> bool {
+        matches!(method, "get_attestation" | "list_attestations" | "get_proof_status")
     }
 
-    fn watch_evidence(
-        &self,
-        request: wire::WatchEvidenceRequest,
-    ) -> BoxFuture<'static, Result<EvidenceStream, Problem>> {
+    fn watch_evidence(&self, request: wire::WatchEvidenceRequest) -> ResponseFuture<EvidenceStream> {
         let (node, mut is_delayed) = (self.node.clone(), self.delays.evidence.subscribe());
         async move {
             is_delayed.wait_for(|is_delayed| !is_delayed).await.map(drop).unwrap();
@@ -91,7 +71,7 @@ impl LedgerApi for DelayedNode {
     fn submit_attestation(
         &self,
         request: wire::SubmitAttestationRequest,
-    ) -> BoxFuture<'static, Result<wire::SubmitAttestationResponse, Problem>> {
+    ) -> ResponseFuture<wire::SubmitAttestationResponse> {
         match &mut *self.delays.attestations.lock() {
             Some(delayed) => delayed.push(request.attestation),
             None => return self.node.submit_attestation(request),
@@ -158,7 +138,7 @@ impl ProvedLedger {
         let Scenario { fixture: parts, cluster, .. } = &self.scenario;
         let node = |id| -> (String, Arc<dyn LedgerApi>) {
             let node = SimNodeApi::new(&parts.network, cluster, &Address::new("prover:7600"), id);
-            (format!("node-{id}"), Arc::new(DelayedNode { node, delays: Arc::clone(&self.delays) }))
+            (format!("node-{id}"), DelayedNode { node, delays: Arc::clone(&self.delays) }.into_node())
         };
         let dependencies = AttesterDependencies {
             nodes: cluster.nodes().into_iter().map(node).collect(),

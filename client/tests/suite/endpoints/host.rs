@@ -4,12 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use client::testkit::{LocalLedger, LocalNode};
+use client::testkit::{Interceptor, LocalLedger, LocalNode, NodeCall, ResponseFuture};
 use client::{
-    Addressee, BatchStream, Client, ClientBuilder, EventStream, Key, LedgerApi, Problem, SignedTransaction,
-    UpdateStream,
+    Addressee, BatchStream, Client, ClientBuilder, EventStream, Key, LedgerApi, SignedTransaction, UpdateStream,
 };
-use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use ledger::{AssetType, Quantity};
@@ -18,8 +16,6 @@ use seams::Entropy;
 use seams::sync::Mutex;
 use tokio::sync::watch;
 use tokio::time::sleep;
-
-type ResponseFuture<T> = BoxFuture<'static, Result<T, Problem>>;
 
 /// A mock endpoint that can be frozen. Like a node of an older version, it responds regardless of which ledger a call
 /// is addressed to.
@@ -119,24 +115,13 @@ impl FreezableNode {
     }
 }
 
-macro_rules! forward {
-    ($($name:ident($request:ident) -> $response:ident;)+) => {$(
-        fn $name(&self, request: wire::$request) -> ResponseFuture<wire::$response> {
-            self.respond(move |node| node.$name(request))
-        }
-    )+};
-}
+impl Interceptor for FreezableNode {
+    fn intercept<T: Send + 'static>(&self, _method: &'static str, call: impl NodeCall<T>) -> ResponseFuture<T> {
+        self.respond(move |node| call(node))
+    }
 
-impl LedgerApi for FreezableNode {
-    forward! {
-        submit(SubmitRequest) -> SubmitResponse;
-        get_transaction(GetTransactionRequest) -> TransactionStatus;
-        get_receipt(GetReceiptRequest) -> GetReceiptResponse;
-        get_head(GetHeadRequest) -> GetHeadResponse;
-        get_consistency(GetConsistencyRequest) -> GetConsistencyResponse;
-        list_holdings(ListHoldingsRequest) -> ListHoldingsResponse;
-        list_proposals(ListProposalsRequest) -> ListProposalsResponse;
-        get_asset(GetAssetRequest) -> GetAssetResponse;
+    fn supports(method: &str) -> bool {
+        matches!(method, "list_proposals" | "get_asset")
     }
 
     fn addressed(&self, ledger: Addressee) -> Option<Arc<dyn LedgerApi>> {
@@ -191,7 +176,7 @@ impl Entropy for CountingEntropy {
 /// A client that starts with the first of these hosts.
 pub(crate) fn builder(ledger: &LocalLedger, hosts: &[FreezableNode]) -> ClientBuilder {
     let builder = ledger.client_builder().entropy(Arc::<CountingEntropy>::default());
-    hosts.iter().fold(builder, |builder, host| builder.node(Arc::new(host.clone())))
+    hosts.iter().fold(builder, |builder, host| builder.node(host.clone().into_node()))
 }
 
 pub(crate) fn bank_key() -> Key {

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use client::strategy::{CostModel, Request, Strategy, StrategyOptions, open};
+use client::testkit::Interceptor;
 use futures::future::join_all;
 use seams::Entropy;
 use tokio::time::sleep;
@@ -33,7 +34,7 @@ async fn open_process_strategy(fixture: &StrategyFixture, config: &str, process_
     let node = FreezableNode::new(&fixture.ledger, None);
     node.configure(|behaviour| behaviour.response_latency = Duration::from_millis(1 + 5 * process_index));
     let entropy = Arc::new(SeededEntropy(AtomicU64::new(1_000 + process_index)));
-    let client = fixture.ledger.client_builder().entropy(entropy).node(Arc::new(node)).connect().unwrap();
+    let client = fixture.ledger.client_builder().entropy(entropy).node(node.into_node()).connect().unwrap();
     open(&client, fixture.hot_party.clone(), &config.parse().unwrap(), &StrategyOptions::default()).await.unwrap()
 }
 

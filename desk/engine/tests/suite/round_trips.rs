@@ -3,13 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::testkit::{LocalLedger, LocalNode};
-use client::{BatchStream, EventStream, Key, LedgerApi, Problem, UpdateStream};
+use client::testkit::{Interceptor, LocalLedger, LocalNode, NodeCall, ResponseFuture};
+use client::{BatchStream, Key, LedgerApi};
 use desk_engine::{MemoryDisk, SettlementRecord};
 use futures::FutureExt;
-use futures::future::BoxFuture;
 use ledger::{AssetType, EventKind, Leg, LogTime, Quantity, TransactionId};
-use proto::wire;
 use tokio::time::{Instant, sleep};
 
 use crate::seams_only::run_with_client;
@@ -21,35 +19,26 @@ const ROUND_TRIP: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 struct DelayedNode(Arc<LocalNode>);
 
-macro_rules! delayed {
-    ($($name:ident($request:ident) -> $response:ty;)+) => {$(
-        fn $name(&self, request: wire::$request) -> BoxFuture<'static, Result<$response, Problem>> {
-            let response = self.0.$name(request);
-            sleep(ROUND_TRIP).then(|()| response).boxed()
-        }
-    )+};
-}
-
-impl LedgerApi for DelayedNode {
-    delayed! {
-        submit(SubmitRequest) -> wire::SubmitResponse;
-        get_transaction(GetTransactionRequest) -> wire::TransactionStatus;
-        get_receipt(GetReceiptRequest) -> wire::GetReceiptResponse;
-        get_head(GetHeadRequest) -> wire::GetHeadResponse;
-        get_consistency(GetConsistencyRequest) -> wire::GetConsistencyResponse;
-        get_cluster(GetClusterRequest) -> wire::ClusterInfo;
-        get_asset_status(GetAssetRequest) -> wire::AssetStatus;
-        get_balances(GetBalancesRequest) -> wire::Balances;
-        find_position(FindPositionRequest) -> wire::LogPosition;
-        get_references(GetReferencesRequest) -> wire::ReferenceStatuses;
-        watch_changes(WatchEventsRequest) -> client::ChangeStream;
-        list_holdings(ListHoldingsRequest) -> wire::ListHoldingsResponse;
-        list_proposals(ListProposalsRequest) -> wire::ListProposalsResponse;
-        watch_updates(WatchUpdatesRequest) -> UpdateStream;
-        watch_events(WatchEventsRequest) -> EventStream;
+impl Interceptor for DelayedNode {
+    fn intercept<T: Send + 'static>(&self, _method: &'static str, call: impl NodeCall<T>) -> ResponseFuture<T> {
+        let response = call(&*self.0);
+        sleep(ROUND_TRIP).then(|()| response).boxed()
     }
 
-    fn submit_batches(&self) -> BoxFuture<'static, Result<BatchStream, Problem>> {
+    fn supports(method: &str) -> bool {
+        matches!(
+            method,
+            "get_asset_status"
+                | "get_balances"
+                | "find_position"
+                | "get_references"
+                | "watch_changes"
+                | "list_proposals"
+                | "watch_events"
+        )
+    }
+
+    fn submit_batches(&self) -> ResponseFuture<BatchStream> {
         self.0.submit_batches()
     }
 }
@@ -74,7 +63,7 @@ fn issue_of_new_asset(number: u64) -> SettlementRecord {
 #[test]
 fn a_listing_of_unsolicited_assets_takes_a_few_round_trips() {
     let ledger = LocalLedger::new("desk");
-    let client = || ledger.client_builder().node(Arc::new(DelayedNode(ledger.node()))).connect().unwrap();
+    let client = || ledger.client_builder().node(DelayedNode(ledger.node()).into_node()).connect().unwrap();
     run_with_client(client, &MemoryDisk::default(), async |engine| {
         let (records, started) = (Vec::from_iter((0..300).map(issue_of_new_asset)), Instant::now());
         assert_eq!(engine.presenter().views(&records, None).await.unwrap().len(), 300);
