@@ -171,7 +171,7 @@ impl Engine {
             holdings: Arc::clone(&holdings),
             presenter: Arc::clone(&presenter),
         };
-        let instruction_service = InstructionService::new(instruction_file, &dependencies);
+        let instruction_service = InstructionService::new(instruction_file, dependencies);
         let lines = LineRunner::new(&spool, planner, matcher, &journal, &settler, &instruction_service, &stopping);
         Ok(Arc::new(Self {
             signing: ExternalSigning::new(&client, &assets, &decimals, &follower, &lookup, &proposals, &presenter),

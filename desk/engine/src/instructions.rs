@@ -13,6 +13,7 @@
 //!    one of them settle.
 //! 5. An instruction is submitted only when the ledger has all changes to its controls, and no desk has stopped it.
 
+mod dependencies;
 mod hold;
 mod steps;
 mod codec;
@@ -44,11 +45,12 @@ mod service;
 mod wiring;
 
 pub(crate) use changes::SourceFile;
+pub(crate) use dependencies::InstructionDependencies;
 pub use entry::QueuedState;
 pub use file_instructions::{FileApproval, FileInstructions, PartyAmount};
 pub(crate) use publisher::LOCAL_ONLY_NOTICE;
 pub use service::InstructionService;
-pub(crate) use wiring::{InstructionDependencies, InstructionFile};
+pub(crate) use wiring::InstructionFile;
 
 pub(crate) use file_instructions::{LineRequest, StatedTerms};
 pub use search::{DaySums, QueuedPage, QueuedSearch, StateSum};

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use client::strategy::Unsettled;
-use futures::{Stream, StreamExt, stream};
 use proto::Problem;
 use trades::{
     FileReview, LineOutcome, LineReason, LineStatus, QueuedOutcome, ReadingReport, ResponseWriter, SettledAmounts,
@@ -20,9 +19,6 @@ use crate::instructions::QueuedView;
 use crate::model::calendar::DeskTimeZone;
 use crate::model::record::SettlementStatus;
 use crate::model::written_terms::WrittenTerms;
-
-/// The maximum number of reports that are written as one chunk.
-const REPORTS_PER_CHUNK: usize = 256;
 
 /// The result of one line of a file.
 #[derive(Debug)]
@@ -244,18 +240,5 @@ impl ResponseFile {
             writer.finish(&mut bytes).map(|()| bytes.into())
         });
         written.await?.map_err(spool_error)
-    }
-
-    /// Streams the whole response as the reports arrive. The stream ends after an error.
-    pub fn into_stream(
-        self,
-        reports: impl Stream<Item = Result<LineReport, Problem>> + Send + Unpin + 'static,
-    ) -> impl Stream<Item = Result<Bytes, Problem>> + Send + 'static {
-        stream::try_unfold(Some((self, reports.ready_chunks(REPORTS_PER_CHUNK))), |state| async move {
-            let Some((mut response, mut reports)) = state else { return Ok(None) };
-            let Some(next) = reports.next().await else { return Ok(Some((response.finish().await?, None))) };
-            let bytes = response.add(&next.into_iter().collect::<Result<Vec<_>, _>>()?).await?;
-            Ok(Some((bytes, Some((response, reports)))))
-        })
     }
 }

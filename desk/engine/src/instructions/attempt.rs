@@ -3,29 +3,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::Consistency;
 use client::strategy::Unsettled;
-use client::{Client, Consistency};
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::{EventKind, Rejection, Terms};
 use proto::{Problem, ProblemKind};
 use tokio::time::{sleep, timeout};
 
 use super::book::{Attempt, AttemptWork};
+use super::dependencies::InstructionDependencies;
 use super::entry::QueuedInstruction;
 use super::offer::is_locked_by;
 use super::reconcile::Reconciler;
 use super::state::{BookStore, RETRY_PAUSE};
 use crate::base::error::EngineError;
-use crate::history::calendar::Calendar;
-use crate::history::journal::Journal;
-use crate::history::lookup::Lookup;
-use crate::history::names::Names;
 use crate::model::record::{OfferReference, SettlementRecord};
 use crate::model::visibility::Visibility;
-use crate::settle::control_log::ControlLog;
-use crate::settle::proposals::Proposals;
 use crate::settle::resolver::{Commitment, ProposalName};
-use crate::settle::settler::Settler;
 
 /// How long an attempt waits to catch up with the ledger before submitting. A hold or cancellation waits for the
 /// attempt in the meantime.
@@ -36,14 +30,7 @@ const CONFLICT_PAUSE: Duration = Duration::from_millis(100);
 /// Submits attempts, and resolves their outcomes.
 #[derive(Debug)]
 pub(super) struct Executor {
-    pub(super) client: Client,
-    pub(super) calendar: Arc<Calendar>,
-    pub(super) controls: Arc<ControlLog>,
-    pub(super) journal: Arc<Journal>,
-    pub(super) names: Arc<Names>,
-    pub(super) lookup: Arc<Lookup>,
-    pub(super) proposals: Arc<Proposals>,
-    pub(super) settler: Arc<Settler>,
+    pub(super) engine: Arc<InstructionDependencies>,
     pub(super) state: Arc<BookStore>,
     pub(super) reconciler: Arc<Reconciler>,
 }
@@ -52,7 +39,7 @@ impl Executor {
     pub(super) async fn run_attempt(self: Arc<Self>, attempt: Attempt, work: AttemptWork) {
         let result = Box::pin(self.execute(&attempt, &work)).await;
         if let (Err(_), AttemptWork::Accept(_, _, offer)) = (&result, &work)
-            && let Ok(Some(record)) = self.journal.find_by_terms(offer.terms.id()).await
+            && let Ok(Some(record)) = self.engine.journal.find_by_terms(offer.terms.id()).await
         {
             // The offer may have expired, which produces no event.
             self.state.with_book(|book| book.apply(&record));
@@ -104,7 +91,8 @@ impl Executor {
         let failure =
             if error.is_conflict() { format!("{} {}", error.code(), error.name()) } else { error.to_string() };
         // the instruction waits for the party's new keys
-        let is_own = |entry: &QueuedInstruction| entry.details.signers().iter().all(|party| self.names.is_own(party));
+        let is_own =
+            |entry: &QueuedInstruction| entry.details.signers().iter().all(|party| self.engine.names.is_own(party));
         let is_rotation =
             error.is_retired_key() || (matches!(error, EngineError::NoKey(_)) && attempt.entries.iter().all(is_own));
         let suspension = match is_outcome_pruned {
@@ -134,9 +122,9 @@ impl Executor {
         // nothing is sent for an instruction, a match or a release that a crash could undo
         self.state.store.sync().await?;
         let read = async {
-            self.controls.catch_up().await?;
-            self.calendar.calibrate().await?;
-            self.calendar.refresh().await?;
+            self.engine.controls.catch_up().await?;
+            self.engine.calendar.calibrate().await?;
+            self.engine.calendar.refresh().await?;
             self.reconciler.read_controls(&attempt.entries).await
         };
         let timeout_error = |_elapsed| Problem::new(ProblemKind::Unreachable, "the ledger is not responding");
@@ -155,16 +143,16 @@ impl Executor {
         }
         match work {
             AttemptWork::Commit(party, reference, commitment) => {
-                self.settler.commit_queued(party, reference, commitment).await.map(Some)
+                self.engine.settler.commit_queued(party, reference, commitment).await.map(Some)
             }
-            AttemptWork::Swap(swap) => self.settler.swap_queued(swap).await.map(Some),
+            AttemptWork::Swap(swap) => self.engine.settler.swap_queued(swap).await.map(Some),
             AttemptWork::Accept(party, reference, offer) => {
-                self.settler.accept_queued(party, reference, &offer.terms, &offer.locked).await.map(Some)
+                self.engine.settler.accept_queued(party, reference, &offer.terms, &offer.locked).await.map(Some)
             }
             AttemptWork::Offer(entry) => self.submit_offer(entry).await.map(Some),
             AttemptWork::Retract((party, terms)) => {
-                let (signer, name) = (self.names.signer(party)?, ProposalName::Terms(*terms));
-                self.proposals.cancel(&Visibility::ALL, &signer, EventKind::Withdrawn, &name).await.map(Some)
+                let (signer, name) = (self.engine.names.signer(party)?, ProposalName::Terms(*terms));
+                self.engine.proposals.cancel(&Visibility::ALL, &signer, EventKind::Withdrawn, &name).await.map(Some)
             }
         }
     }
@@ -179,8 +167,8 @@ impl Executor {
         if let Some(open) = offered.as_ref().filter(|record| is_locked_by(record, &party)) {
             return Ok(open.clone());
         }
-        if self.lookup.has_gaps(&party)
-            && let Some(winner) = self.client.settled_by(&terms.id(), Consistency::Linearizable).await?
+        if self.engine.lookup.has_gaps(&party)
+            && let Some(winner) = self.engine.client.settled_by(&terms.id(), Consistency::Linearizable).await?
         {
             return Err(Rejection::TermsSettled { terms: terms.id(), winner }.into());
         }
@@ -189,7 +177,7 @@ impl Executor {
         let mut offer = last.filter(|last| OfferReference { number: 0, ..*last } == first).unwrap_or(first);
         let reference = loop {
             let reference = offer.advance()?;
-            match self.lookup.find_recorded(party, party, &reference).await? {
+            match self.engine.lookup.find_recorded(party, party, &reference).await? {
                 None => break reference,
                 // Another desk has just made this offer.
                 Some(existing) if is_locked_by(&existing, &party) => return Ok(existing),
@@ -199,9 +187,10 @@ impl Executor {
         if is_injected(InjectedBug::OfferHasOwnTerms) {
             terms = Terms::referenced(terms.legs, &party, &reference);
         }
-        let end = self.calendar.zone().start_of(entry.last_day.plus(1));
-        let open_for = Duration::from_millis(end.unix_millis().saturating_sub(self.client.now().unix_millis()).max(1));
-        self.settler.commit_queued(&party, &reference, &Commitment::Propose(terms, open_for)).await
+        let end = self.engine.calendar.zone().start_of(entry.last_day.plus(1));
+        let open_for =
+            Duration::from_millis(end.unix_millis().saturating_sub(self.engine.client.now().unix_millis()).max(1));
+        self.engine.settler.commit_queued(&party, &reference, &Commitment::Propose(terms, open_for)).await
     }
 }
 

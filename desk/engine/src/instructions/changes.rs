@@ -12,6 +12,7 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use super::book::Book;
+use super::dependencies::InstructionDependencies;
 use super::entry::{InstructionDetails, InstructionEnd, QueuedInstruction, QueuedState};
 use super::hold::HoldReason;
 use super::reconcile::Reconciler;
@@ -20,12 +21,8 @@ use super::search::Queries;
 use super::state::BookStore;
 use super::view::{OTHER_TERMS_MESSAGE, QueuedPreview, QueuedView, Renderer};
 use crate::base::keyed::RefCountedMap;
-use crate::history::calendar::Calendar;
-use crate::history::follower::Follower;
-use crate::history::names::Names;
 use crate::instructions::entry::Actor;
 use crate::model::control::{Approval, HoldLevel, HoldSource, StopReason};
-use crate::settle::gate::SettlementGate;
 
 use super::steps::HistoryEvent;
 use crate::base::error::{EngineError, outcome_unknown};
@@ -48,10 +45,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(35);
 /// Changes queued instructions.
 #[derive(Debug)]
 pub(super) struct ChangeProcessor {
-    pub(super) calendar: Arc<Calendar>,
-    pub(super) gate: Arc<SettlementGate>,
-    pub(super) names: Arc<Names>,
-    pub(super) follower: Arc<Follower>,
+    pub(super) engine: Arc<InstructionDependencies>,
     pub(super) state: Arc<BookStore>,
     pub(super) reconciler: Arc<Reconciler>,
     pub(super) renderer: Arc<Renderer>,
@@ -88,7 +82,7 @@ impl ChangeProcessor {
         if is_dry_run {
             return self.validate_change(&**caller, &entry, None, change, HoldSource::File, true).await.map(drop);
         }
-        let party = Some(self.names.book().party_text(&entry.party()));
+        let party = Some(self.engine.names.book().party_text(&entry.party()));
         let name = QueuedName { reference: entry.reference.to_string(), party, version: None };
         caller.record_change("kept instruction", json!({ "instruction": name, "change": change }))?;
         caller.check_still_valid()?;
@@ -203,7 +197,7 @@ impl ChangeProcessor {
     /// Reads the changes that other desks have made to an instruction. If the ledger does not respond, the last known
     /// state is used.
     async fn catch_up(&self, entry: QueuedInstruction) {
-        drop(self.follower.staleness_warning().await);
+        drop(self.engine.follower.staleness_warning().await);
         let read = async {
             self.reconciler.read_events().await?;
             self.reconciler.reconcile_entries(&[entry]).await
@@ -280,8 +274,8 @@ impl ChangeProcessor {
         }
         if let QueuedChange::Amend(amendment) = change {
             // If the ledger is unreachable, its last known date is used.
-            drop(self.calendar.refresh().await);
-            self.gate.totals.refresh(&self.gate.rules()).await?;
+            drop(self.engine.calendar.refresh().await);
+            self.engine.gate.totals.refresh(&self.engine.gate.rules()).await?;
 
             after.details = self.parser.parse_amendment(before.details.clone(), amendment, is_dry_run).await?;
             if after.details == before.details {
@@ -292,7 +286,7 @@ impl ChangeProcessor {
             let reason = format!("is outdated: the instruction has version {}. Review it again", before.version);
             return Err(Problem::bad_request("version", reason).into());
         }
-        let (actor, now) = (Actor::from_caller(caller, source), self.calendar.timestamp());
+        let (actor, now) = (Actor::from_caller(caller, source), self.engine.calendar.timestamp());
         match change {
             QueuedChange::Release | QueuedChange::Approve if before.stop_reason() == Some(StopReason::OtherTerms) => {
                 return Err(EngineError::ReferenceTaken(OTHER_TERMS_MESSAGE.to_owned()));
@@ -321,7 +315,7 @@ impl ChangeProcessor {
             QueuedChange::Cancel => after.end = Some((InstructionEnd::Cancelled(caller.name().to_owned()), now)),
             QueuedChange::Amend(_) => {
                 if is_amended_beyond_priority(&before.details, &after.details) {
-                    self.parser.complete_entry(caller, &mut after, self.calendar.today())?;
+                    self.parser.complete_entry(caller, &mut after, self.engine.calendar.today())?;
                 }
                 after.version += 1;
             }

@@ -7,14 +7,12 @@ use std::time::Duration;
 use proto::Problem;
 use tokio::time::{Instant, sleep};
 
+use super::dependencies::InstructionDependencies;
 use super::entry::{InstructionEnd, QueuedInstruction, QueuedState};
 use super::hold::HoldReason;
 use super::reconcile::Reconciler;
 use super::state::BookStore;
 use super::store::StoreScan;
-use crate::history::calendar::Calendar;
-use crate::history::follower::Follower;
-use crate::history::journal::Journal;
 use crate::model::control::StopReason;
 use crate::model::record::SettlementStatus;
 
@@ -27,16 +25,14 @@ const PAUSE_MIN: Duration = Duration::from_secs(2);
 /// Finds cancelled instructions whose references have settled.
 #[derive(Debug)]
 pub(super) struct Auditor {
-    pub(super) calendar: Arc<Calendar>,
-    pub(super) journal: Arc<Journal>,
-    pub(super) follower: Arc<Follower>,
+    pub(super) engine: Arc<InstructionDependencies>,
     pub(super) state: Arc<BookStore>,
     pub(super) reconciler: Arc<Reconciler>,
 }
 
 impl Auditor {
     pub(super) async fn run(&self) -> ! {
-        let mut reached = self.follower.watch_reached_batch();
+        let mut reached = self.engine.follower.watch_reached_batch();
         loop {
             let started_at = Instant::now();
             if let Err(problem) = self.sweep().await {
@@ -56,7 +52,7 @@ impl Auditor {
             let Some(last) = page.last() else { return Ok(()) };
             before = last.number;
             page.retain(|entry| entry.controls.exception.is_none());
-            if !self.journal.are_unused(page.iter().flat_map(QueuedInstruction::references).collect()).await? {
+            if !self.engine.journal.are_unused(page.iter().flat_map(QueuedInstruction::references).collect()).await? {
                 for entry in page {
                     self.check_for_exception(entry).await?;
                 }
@@ -79,7 +75,7 @@ impl Auditor {
             let was_known = matches!(entry.hold, Some(HoldReason::Suspended(_))) && !entry.has_settled_as(&record);
             let is_visible = entry.details.signers().iter().all(|party| record.involves(party));
             if record.status() == SettlementStatus::Settled && is_visible && !was_known {
-                entry.report_exception(stop, record.transaction, self.calendar.timestamp());
+                entry.report_exception(stop, record.transaction, self.engine.calendar.timestamp());
                 self.state.store.write(vec![entry.clone()]);
             }
         }

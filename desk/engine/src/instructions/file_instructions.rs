@@ -14,6 +14,7 @@ use utoipa::ToSchema;
 
 use super::book::Book;
 use super::changes::{may_approve, unseen_amendment_error};
+use super::dependencies::InstructionDependencies;
 use super::entry::{InstructionDetails, QueuedInstruction, QueuedState};
 use super::publisher::Publisher;
 use super::reconcile::Reconciler;
@@ -24,8 +25,6 @@ use super::steps::HistoryEvent;
 use super::store::StoreScan;
 use super::view::QueuedView;
 use crate::base::error::EngineError;
-use crate::history::assets::Assets;
-use crate::history::names::Names;
 use crate::instructions::entry::Actor;
 use crate::model::calendar::SettlementDate;
 use crate::model::caller::Caller;
@@ -134,8 +133,7 @@ impl StatedTerms {
 /// The operations of files on queued instructions.
 #[derive(Debug)]
 pub(crate) struct FileChanges {
-    pub(super) names: Arc<Names>,
-    pub(super) assets: Arc<Assets>,
+    pub(super) engine: Arc<InstructionDependencies>,
     pub(super) state: Arc<BookStore>,
     pub(super) reconciler: Arc<Reconciler>,
     pub(super) publisher: Arc<Publisher>,
@@ -259,11 +257,11 @@ impl FileChanges {
     async fn build_amendment(&self, terms: &StatedTerms, stated: &InstructionDetails) -> Result<Amendment, Problem> {
         let mut amounts = Vec::new();
         for leg in stated.legs() {
-            amounts.push(self.assets.amount_text(&leg.asset, leg.quantity).await?);
+            amounts.push(self.engine.assets.amount_text(&leg.asset, leg.quantity).await?);
         }
         let mut amounts = amounts.into_iter();
         Ok(Amendment {
-            counterparty: Some(self.names.book().party_text(&stated.counterparty())),
+            counterparty: Some(self.engine.names.book().party_text(&stated.counterparty())),
             deliver: amounts.next(),
             receive: amounts.next(),
             common_reference: terms
@@ -417,7 +415,8 @@ impl FileChanges {
             }
         });
         for ((party, asset), sum) in sums {
-            let (party, amount) = (self.names.book().party_text(&party), self.assets.amount_text(&asset, sum).await?);
+            let (party, amount) =
+                (self.engine.names.book().party_text(&party), self.engine.assets.amount_text(&asset, sum).await?);
             approval.delivers.push(PartyAmount { party, amount });
         }
         approval.delivers.sort_by(|one, other| one.party.cmp(&other.party));

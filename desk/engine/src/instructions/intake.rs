@@ -10,6 +10,7 @@ use proto::{Problem, ProblemKind};
 use serde_json::json;
 use tokio::time::timeout;
 
+use super::dependencies::InstructionDependencies;
 use super::entry::{QueuedInstruction, QueuedState};
 use super::reconcile::Reconciler;
 use super::request::RequestParser;
@@ -17,17 +18,13 @@ use super::search::Queries;
 use super::state::BookStore;
 use super::view::{QueuedPreview, QueuedView, Renderer};
 use crate::base::error::{EngineError, outcome_unknown};
-use crate::history::calendar::Calendar;
-use crate::history::follower::Follower;
-use crate::history::names::Names;
 use crate::instructions::entry::{Actor, InstructionControls};
 use crate::model::calendar::SettlementDate;
 use crate::model::caller::Caller;
 use crate::model::control::{Approval, ControlChain, HoldSource};
 use crate::model::record::SettlementRecord;
 use crate::model::request::QueuedRequest;
-use crate::settle::control_log::ControlLog;
-use crate::settle::gate::{ReferenceGuard, SettlementGate};
+use crate::settle::gate::ReferenceGuard;
 
 /// The maximum number of open instructions. Each takes about three kilobytes of memory.
 const OPEN_INSTRUCTIONS_MAX: usize = 500_000;
@@ -60,11 +57,7 @@ enum Admission {
 /// Admits new instructions.
 #[derive(Debug)]
 pub(super) struct Intake {
-    pub(super) calendar: Arc<Calendar>,
-    pub(super) controls: Arc<ControlLog>,
-    pub(super) gate: Arc<SettlementGate>,
-    pub(super) names: Arc<Names>,
-    pub(super) follower: Arc<Follower>,
+    pub(super) engine: Arc<InstructionDependencies>,
     pub(super) state: Arc<BookStore>,
     pub(super) reconciler: Arc<Reconciler>,
     pub(super) renderer: Arc<Renderer>,
@@ -130,7 +123,7 @@ impl Intake {
         match self.classify_draft(caller, draft, existing).await? {
             Admission::New(mut draft) => {
                 self.add_controls(caller, &mut draft, true);
-                draft.entry.merge_controls(&draft.chains, self.calendar.timestamp());
+                draft.entry.merge_controls(&draft.chains, self.engine.calendar.timestamp());
                 self.renderer.preview_of(&draft.entry, draft.prior_settlement.is_some()).await
             }
             Admission::Resubmission(number) => self.renderer.preview_of(&self.state.entry(number).await?, true).await,
@@ -150,7 +143,7 @@ impl Intake {
             stream::iter(drafts).buffered(CONCURRENT_DRAFTS_MAX).collect().await;
         if drafts.iter().flatten().any(|draft| draft.entry.is_remote && draft.entry.side().is_some()) {
             // Catch up so that matching sees all existing offers. If that fails, the instructions are still queued.
-            drop(self.follower.staleness_warning().await);
+            drop(self.engine.follower.staleness_warning().await);
             drop(self.reconciler.read_events().await);
         }
         // Hold the lock from the duplicate check in the store until the new entries are written.
@@ -237,7 +230,7 @@ impl Intake {
             version: 1,
             last_day: SettlementDate::default(),
             tolerance: Quantity::ZERO,
-            is_remote: !self.names.is_own(&details.counterparty()),
+            is_remote: !self.engine.names.is_own(&details.counterparty()),
             file: request.file,
             approval: if request.needs_approval { Approval::Awaited } else { Approval::NotNeeded },
             authors: Vec::new(),
@@ -269,22 +262,23 @@ impl Intake {
         if prior_settlement.is_some() {
             return;
         }
-        let now = self.calendar.timestamp();
+        let now = self.engine.calendar.timestamp();
         self.parser.apply_daily_threshold(entry, is_dry_run);
         entry.bind_first_terms(now);
         hold.iter().for_each(|source| entry.place_hold(Actor::from_caller(caller, *source), now));
-        let cancelled = entry.reference_ids().iter().find_map(|it| self.gate.references().cancelled.get(it).cloned());
+        let cancelled =
+            entry.reference_ids().iter().find_map(|it| self.engine.gate.references().cancelled.get(it).cloned());
         cancelled.iter().for_each(|it| entry.cancel(&it.cancelled_by, now));
     }
 
     /// Brings the journal, the date and the daily totals up to date. If the ledger is unreachable, the last known state
     /// is used.
     async fn catch_up(&self) -> Result<(), Problem> {
-        if self.follower.outage().is_none() {
-            drop(timeout(CATCH_UP_TIMEOUT, self.controls.catch_up()).await);
-            drop(self.calendar.refresh().await);
+        if self.engine.follower.outage().is_none() {
+            drop(timeout(CATCH_UP_TIMEOUT, self.engine.controls.catch_up()).await);
+            drop(self.engine.calendar.refresh().await);
         }
-        self.gate.totals.refresh(&self.gate.rules()).await
+        self.engine.gate.totals.refresh(&self.engine.gate.rules()).await
     }
 
     /// Decides whether a draft is new or a resubmission. `existing` lists the instructions that already have the
@@ -298,7 +292,7 @@ impl Intake {
         if let Some(number) = existing.into_iter().flatten().next() {
             return expect_resubmission(&self.state.entry(number).await?, &draft.entry).map(Admission::Resubmission);
         }
-        self.parser.complete_entry(caller, &mut draft.entry, self.calendar.today())?;
+        self.parser.complete_entry(caller, &mut draft.entry, self.engine.calendar.today())?;
         let is_other = |offer: &&SettlementRecord| offer.terms != Some(draft.entry.terms().id());
         match draft.prior_settlement.as_ref().or(draft.prior_offer.as_ref().filter(is_other)) {
             Some(record) if !draft.entry.has_settled_as(record) => Err(EngineError::ReferenceTaken(format!(

@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use client::Client;
 use ledger::{AssetType, Leg, Rejection};
 use proto::Problem;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -23,13 +22,11 @@ use weights::UnitValue;
 use super::attempt::Executor;
 use super::book::{Attempt, Book};
 use super::candidates::{NettingCandidate, NettingWindow};
+use super::dependencies::InstructionDependencies;
 use super::netting_state::TRADES_MAX;
 use super::state::BookStore;
-use crate::base::disk::DeskDisk;
 use crate::base::error::{EngineError, outcome_unknown};
-use crate::history::assets::Assets;
-use crate::settle::gate::SettlementGate;
-use crate::settle::settler::{NettingFailure, Settler};
+use crate::settle::settler::NettingFailure;
 
 use choice::NettingRules;
 
@@ -49,11 +46,7 @@ const PAUSE_FACTOR: u32 = 3;
 /// Chooses and submits netting sets.
 #[derive(Debug)]
 pub(super) struct Netter {
-    pub(super) client: Client,
-    pub(super) disk: Arc<dyn DeskDisk>,
-    pub(super) gate: Arc<SettlementGate>,
-    pub(super) assets: Arc<Assets>,
-    pub(super) settler: Arc<Settler>,
+    pub(super) engine: Arc<InstructionDependencies>,
     pub(super) state: Arc<BookStore>,
     pub(super) executor: Arc<Executor>,
 }
@@ -122,7 +115,7 @@ impl Netter {
             }
         };
         drop(timeout(FUNDS_TIMEOUT, funds_are_read).await);
-        let can_reserve = |leg: &Leg| self.settler.can_swap([leg.asset; 2]);
+        let can_reserve = |leg: &Leg| self.engine.settler.can_swap([leg.asset; 2]);
         let window = self.state.with_book(|book| book.netting_window(can_reserve));
         let Ok(units) = self.unit_values(&window).await else {
             self.state.with_book(|book| book.queues.reseed(window.candidates.iter().map(|it| it.rank)));
@@ -130,18 +123,22 @@ impl Netter {
         };
         let rules = NettingRules {
             units,
-            groups: self.client.separates_counterparties().then(|| self.gate.rules().netting_groups.clone()),
+            groups: self
+                .engine
+                .client
+                .separates_counterparties()
+                .then(|| self.engine.gate.rules().netting_groups.clone()),
             trades_max: self.state.netting.backoff().map_or(TRADES_MAX, |backoff| backoff.trades_max),
             deadline: Instant::now() + CHOICE_TIMEOUT,
         };
         (
             window.is_before_gross,
-            self.disk.run(move || choice::choose(&window, &rules)).await.unwrap_or_default(),
+            self.engine.disk.run(move || choice::choose(&window, &rules)).await.unwrap_or_default(),
         )
     }
 
     fn are_funds_known(&self, book: &Book) -> bool {
-        let quiet = FUNDING_QUIET_PERIODS[usize::from(book.attempts_in_flight > 0 || self.settler.is_busy())];
+        let quiet = FUNDING_QUIET_PERIODS[usize::from(book.attempts_in_flight > 0 || self.engine.settler.is_busy())];
         book.queues.are_arrivals_examined()
             && book.queues.funded_at().is_none_or(|last| last.elapsed() >= quiet && book.queues.funds.are_current())
     }
@@ -150,9 +147,9 @@ impl Netter {
         let reservation_holders = window.accounts.values().filter_map(|account| Some(&account.reservation.as_ref()?.0));
         let assets: BTreeSet<AssetType> =
             window.candidates.iter().chain(reservation_holders).flat_map(|it| &it.legs).map(|leg| leg.asset).collect();
-        let (rules, mut units) = (self.gate.rules(), BTreeMap::new());
+        let (rules, mut units) = (self.engine.gate.rules(), BTreeMap::new());
         for asset in assets {
-            let decimals = self.assets.description(&asset).await?.map_or(0, |it| it.decimals);
+            let decimals = self.engine.assets.description(&asset).await?.map_or(0, |it| it.decimals);
             units.insert(
                 asset,
                 UnitValue { decimals, rate: rules.netting_rates.get(&asset).and_then(|it| it.parse().ok()) },
@@ -166,7 +163,7 @@ impl Netter {
         if let Err(error) = self.executor.confirm_submittable(&attempt).await {
             return Box::pin(self.executor.finish_attempt(attempt, Err(error))).await;
         }
-        let result = Box::pin(self.settler.net_queued(trades)).await;
+        let result = Box::pin(self.engine.settler.net_queued(trades)).await;
         match &result {
             Ok(_) => *self.state.netting.backoff() = None,
             Err(failure) => {

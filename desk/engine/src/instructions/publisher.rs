@@ -8,7 +8,6 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::Client;
 use futures::{StreamExt, stream};
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::{NoteId, Party};
@@ -16,15 +15,14 @@ use proto::Problem;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::dependencies::InstructionDependencies;
 use super::entry::QueuedInstruction;
 use super::reconcile::Reconciler;
 use super::state::{BookStore, RETRY_PAUSE};
 use crate::base::error::EngineError;
-use crate::history::follower::Follower;
-use crate::history::names::Names;
 use crate::model::control::{Control, ControlChain, ControlReplica};
-use crate::settle::control_log::{ControlLog, MarkerContent};
-use crate::settle::gate::{Cancellation, SettlementGate};
+use crate::settle::control_log::MarkerContent;
+use crate::settle::gate::Cancellation;
 
 /// The maximum number of instructions, and separately of cancellations, that one round publishes.
 const ROUND_ENTRIES_MAX: usize = 1_024;
@@ -47,11 +45,7 @@ type NewMarker = (Party, u64, MarkerContent);
 /// Records local stops on the ledger.
 #[derive(Debug)]
 pub(super) struct Publisher {
-    pub(super) client: Client,
-    pub(super) controls: Arc<ControlLog>,
-    pub(super) gate: Arc<SettlementGate>,
-    pub(super) names: Arc<Names>,
-    pub(super) follower: Arc<Follower>,
+    pub(super) engine: Arc<InstructionDependencies>,
     pub(super) state: Arc<BookStore>,
     pub(super) reconciler: Arc<Reconciler>,
     /// Changes when markers are confirmed.
@@ -60,23 +54,24 @@ pub(super) struct Publisher {
 
 impl Publisher {
     pub(super) async fn run(&self) -> ! {
-        let mut key_changes = self.names.watch_key_changes();
+        let mut key_changes = self.engine.names.watch_key_changes();
         loop {
             // without its key, a party's changes stay pending
             let entries: Vec<QueuedInstruction> = self.state.with_book(|book| {
                 let pending = book.to_publish.iter().filter_map(|number| Some(&book.entries.get(number)?.entry));
                 pending
-                    .filter(|it| it.details.signers().iter().all(|party| self.names.can_act_for(party)))
+                    .filter(|it| it.details.signers().iter().all(|party| self.engine.names.can_act_for(party)))
                     .take(ROUND_ENTRIES_MAX)
                     .cloned()
                     .collect()
             });
             let cancellations: Vec<Cancellation> = self
+                .engine
                 .gate
                 .references()
                 .cancelled
                 .values()
-                .filter(|it| self.names.can_act_for(&it.party))
+                .filter(|it| self.engine.names.can_act_for(&it.party))
                 .take(ROUND_ENTRIES_MAX)
                 .cloned()
                 .collect();
@@ -92,7 +87,7 @@ impl Publisher {
             match Box::pin(self.publish_round(&entries, cancellations)).await {
                 Ok(()) => {}
                 Err(error) if error.is_conflict() => {
-                    sleep(Duration::from_millis(self.client.nonce() % CONFLICT_PAUSE_MS)).await
+                    sleep(Duration::from_millis(self.engine.client.nonce() % CONFLICT_PAUSE_MS)).await
                 }
                 Err(error) => {
                     tracing::warn!(%error, "stops cannot be recorded on the ledger yet, so other desks cannot see them");
@@ -106,14 +101,14 @@ impl Publisher {
     pub(super) async fn until_published(&self, references: &[NoteId]) -> bool {
         let (mut progress, deadline) = (self.progress.subscribe(), Instant::now() + SHARING_TIMEOUT);
         let is_unpublished = || self.state.with_book(|book| book.has_unpublished_controls(references));
-        while is_unpublished() && self.follower.outage().is_none() && Instant::now() < deadline {
+        while is_unpublished() && self.engine.follower.outage().is_none() && Instant::now() < deadline {
             if timeout(ROUND_TIMEOUT, progress.changed()).await.is_err() {
                 break;
             }
         }
         let is_published = !is_unpublished();
         if is_published {
-            self.controls.until_leases_expire().await;
+            self.engine.controls.until_leases_expire().await;
         }
         is_published
     }
@@ -149,7 +144,9 @@ impl Publisher {
         }
         // one party's failure must not delay another's stops
         let appended = futures::future::join_all(
-            by_party.into_iter().map(|(party, markers)| self.controls.append(party, markers.into_values().collect())),
+            by_party
+                .into_iter()
+                .map(|(party, markers)| self.engine.controls.append(party, markers.into_values().collect())),
         )
         .await;
         found.into_iter().try_for_each(|read| read.map(drop))?;
@@ -180,12 +177,12 @@ impl Publisher {
 
     async fn cancellation_marker(&self, cancellation: &Cancellation) -> Result<Vec<NewMarker>, Problem> {
         let (party, subject) = (cancellation.party, cancellation.reference_id());
-        let chain = self.controls.read_chain(party, subject).await?;
+        let chain = self.engine.controls.read_chain(party, subject).await?;
         let is_recorded =
             cancellation.revision.map_or(chain.control.cancelled_by.is_some(), |own| chain.revisions.contains(&own));
         if is_recorded || is_injected(InjectedBug::StopStaysLocal) {
             // a later request still needs its marker
-            if let Entry::Occupied(pending) = self.gate.references().cancelled.entry(subject)
+            if let Entry::Occupied(pending) = self.engine.gate.references().cancelled.entry(subject)
                 && pending.get().revision == cancellation.revision
             {
                 pending.remove();
@@ -193,7 +190,7 @@ impl Publisher {
             return Ok(Vec::new());
         }
         let cancelled_by = chain.control.cancelled_by.clone().or_else(|| Some(cancellation.cancelled_by.clone()));
-        let revision = cancellation.revision.unwrap_or_else(|| self.client.nonce());
+        let revision = cancellation.revision.unwrap_or_else(|| self.engine.client.nonce());
         let content =
             MarkerContent::next_in_chain(&chain, subject, revision, Control { cancelled_by, ..Control::default() });
         Ok(vec![(party, chain.next_number, content)])

@@ -5,28 +5,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use client::strategy::Outbox;
-use client::{Client, Outcome, SignedTransaction};
+use client::{Outcome, SignedTransaction};
 use ledger::{NoteId, Party, SettlementReference};
 use proto::{Problem, ProblemKind};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::dependencies::InstructionDependencies;
 use super::entry::{QueuedInstruction, QueuedState};
 use super::offer::is_locked_by;
 use super::state::{BookStore, SETTLING_TIMEOUT};
 use super::store::RestoreKind;
-use crate::base::disk::DeskDisk;
 use crate::base::error::{disk_failed, outcome_unknown};
-use crate::history::calendar::Calendar;
-use crate::history::follower::Follower;
-use crate::history::journal::Journal;
-use crate::history::lookup::Lookup;
-use crate::history::view::Presenter;
 use crate::model::control::{ControlChain, HoldLevel};
 use crate::model::marker::is_marker;
 use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus};
-use crate::settle::control_log::ControlLog;
-use crate::settle::gate::{ReferenceGuard, SettlementGate};
+use crate::settle::gate::ReferenceGuard;
 use crate::settle::recovery::references_of;
 
 mod start;
@@ -42,16 +35,7 @@ const QUIESCENCE_POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// Brings the book up to date with the journal and the ledger.
 #[derive(Debug)]
 pub(super) struct Reconciler {
-    pub(super) client: Client,
-    pub(super) disk: Arc<dyn DeskDisk>,
-    pub(super) outbox: Outbox,
-    pub(super) calendar: Arc<Calendar>,
-    pub(super) controls: Arc<ControlLog>,
-    pub(super) gate: Arc<SettlementGate>,
-    pub(super) journal: Arc<Journal>,
-    pub(super) follower: Arc<Follower>,
-    pub(super) lookup: Arc<Lookup>,
-    pub(super) presenter: Arc<Presenter>,
+    pub(super) engine: Arc<InstructionDependencies>,
     pub(super) state: Arc<BookStore>,
     pub(super) restore_kind: Option<RestoreKind>,
     /// The position after which the journal's events are new to the book; `None` while it does not follow them.
@@ -72,7 +56,7 @@ impl Reconciler {
         };
         loop {
             *read = Some(after);
-            let page = self.journal.events_in(after.map_or(0, |last| last + 1)..u64::MAX, PAGE_EVENTS).await?;
+            let page = self.engine.journal.events_in(after.map_or(0, |last| last + 1)..u64::MAX, PAGE_EVENTS).await?;
             // Read the markers first, so that a settlement after a release is not mistaken for an exception.
             Box::pin(self.read_markers(&page)).await?;
             self.state
@@ -87,7 +71,7 @@ impl Reconciler {
 
     async fn read_markers(&self, events: &[SettlementRecord]) -> Result<(), Problem> {
         for marker in events.iter().filter(|record| is_marker(&record.legs)) {
-            let Some(subject) = self.controls.subject_of(marker).await? else { continue };
+            let Some(subject) = self.engine.controls.subject_of(marker).await? else { continue };
             let entry =
                 self.state.with_book(|book| Some(book.entries.get(book.by_reference_id.get(&subject)?)?.entry.clone()));
             self.read_controls(entry.filter(|entry| !self.is_blocked(entry)).as_slice()).await?;
@@ -97,14 +81,14 @@ impl Reconciler {
 
     /// Whether the instruction waits for a party's keys. Its markers are read when they arrive.
     fn is_blocked(&self, entry: &QueuedInstruction) -> bool {
-        self.controls.names().is_any_blocked(&entry.details.signers())
+        self.engine.controls.names().is_any_blocked(&entry.details.signers())
     }
 
     /// The markers of each of an instruction's references.
     pub(super) async fn control_chains(&self, entry: &QueuedInstruction) -> Result<Vec<ControlChain>, Problem> {
         let mut chains = Vec::new();
         for (party, subject) in entry.details.signers().into_iter().zip(entry.reference_ids()) {
-            chains.push(self.controls.read_chain(party, subject).await?);
+            chains.push(self.engine.controls.read_chain(party, subject).await?);
         }
         Ok(chains)
     }
@@ -125,13 +109,13 @@ impl Reconciler {
     pub(super) async fn claim(&self, references: Vec<(Party, SettlementReference)>) -> Result<ReferenceGuard, Problem> {
         let reference_ids: Vec<NoteId> = references.iter().map(|(party, it)| NoteId::of_reference(party, it)).collect();
         let claim = async {
-            let guard = self.gate.claim(reference_ids.clone()).await;
-            if reference_ids.iter().any(|note| self.gate.references().unresolved.contains(note)) {
+            let guard = self.engine.gate.claim(reference_ids.clone()).await;
+            if reference_ids.iter().any(|note| self.engine.gate.references().unresolved.contains(note)) {
                 Box::pin(self.resolve_submitted(references))
                     .await
                     .ok()
                     .filter(|is_outcome_pruned| !is_outcome_pruned)?;
-                reference_ids.iter().for_each(|note| _ = self.gate.references().unresolved.remove(note));
+                reference_ids.iter().for_each(|note| _ = self.engine.gate.references().unresolved.remove(note));
             }
             Some(guard)
         };
@@ -142,7 +126,7 @@ impl Reconciler {
     /// Rereads offers and markers after a journal gap or a key change. Changes during a gap, or while a party was
     /// blocked, do not arrive as new events.
     pub(super) async fn read_after_gap(&self, have_keys_changed: bool) -> Result<(), Problem> {
-        let adoptions = self.journal.adoption_count();
+        let adoptions = self.engine.journal.adoption_count();
         self.read_offers().await?;
         let offered: Vec<QueuedInstruction> = self.state.with_book(|book| {
             // the gap may hide markers
@@ -200,7 +184,7 @@ impl Reconciler {
         &self,
         own_reference: Vec<(Party, SettlementReference)>,
     ) -> Result<bool, Problem> {
-        let outbox = self.outbox.clone();
+        let outbox = self.engine.outbox.clone();
         let has_reference = |sent: &&SignedTransaction| {
             references_of(sent).iter().any(|(party, given)| {
                 let seller = OfferReference::parse(given.as_str()).map(|offer| offer.seller_reference);
@@ -209,13 +193,14 @@ impl Reconciler {
                 })
             })
         };
-        let stored = self.disk.run(move || outbox.kept()).await?.map_err(|fault| disk_failed("outbox", fault))?;
+        let stored =
+            self.engine.disk.run(move || outbox.kept()).await?.map_err(|fault| disk_failed("outbox", fault))?;
         let mut is_outcome_pruned = false;
         for sent in stored.iter().filter(has_reference) {
-            let mut outcome = self.client.submit(sent).await;
+            let mut outcome = self.engine.client.submit(sent).await;
             // after error 126, a copy with newer signatures may still commit
             if matches!(outcome, Outcome::Unknown { .. }) || outcome.is_unauthorised() {
-                outcome = self.client.resolve(&sent.unresolved()).await;
+                outcome = self.engine.client.resolve(&sent.unresolved()).await;
             }
             match outcome {
                 Outcome::Committed { .. } | Outcome::Rejected { .. } => {}
@@ -225,7 +210,7 @@ impl Reconciler {
                 Outcome::Unknown { problem, .. } | Outcome::Refused { problem } => return Err(problem),
             }
         }
-        self.follower.until_current().await?;
+        self.engine.follower.until_current().await?;
         self.read_events().await.map(|()| is_outcome_pruned)
     }
 
@@ -234,7 +219,7 @@ impl Reconciler {
         &self,
         (party, reference): &(Party, SettlementReference),
     ) -> Result<Option<SettlementRecord>, Problem> {
-        let record = match self.journal.find_by_reference(*party, reference).await {
+        let record = match self.engine.journal.find_by_reference(*party, reference).await {
             // The instruction already reported the pruned outcome, and an operator has ended it.
             Err(error) if error.kind == ProblemKind::OutcomeUnknown => None,
             record => record?,
@@ -270,8 +255,8 @@ impl Reconciler {
         entry: &QueuedInstruction,
     ) -> Result<(Option<SettlementRecord>, Option<SettlementRecord>), Problem> {
         let mut offered =
-            if entry.makes_offers() { self.journal.find_by_terms(entry.terms().id()).await? } else { None };
-        let mut used = self.lookup.find_all_recorded(&entry.references()).await?.into_iter().flatten().next();
+            if entry.makes_offers() { self.engine.journal.find_by_terms(entry.terms().id()).await? } else { None };
+        let mut used = self.engine.lookup.find_all_recorded(&entry.references()).await?.into_iter().flatten().next();
         // The offer may have different terms, if it was made by another desk or after a backup.
         offered = used
             .take_if(|record| entry.is_offered_by(record))
@@ -286,7 +271,7 @@ impl Reconciler {
     /// Whether an offer for the instruction may have settled during a journal gap. Such a settlement uses none of the
     /// instruction's references on the ledger.
     pub(super) fn may_have_missed_acceptance(&self, entry: &QueuedInstruction) -> bool {
-        entry.makes_offers() && self.lookup.has_gaps(&entry.party())
+        entry.makes_offers() && self.engine.lookup.has_gaps(&entry.party())
     }
 
     /// Finds a settled offer by looking up each offer reference in sequence. A private ledger does not report pruned
@@ -294,7 +279,7 @@ impl Reconciler {
     async fn accepted_offer(&self, entry: &QueuedInstruction) -> Result<Option<SettlementRecord>, Problem> {
         let mut offer = entry.base_offer_reference();
         loop {
-            match self.lookup.find_recorded(entry.party(), entry.party(), &offer.advance()?).await? {
+            match self.engine.lookup.find_recorded(entry.party(), entry.party(), &offer.advance()?).await? {
                 Some(record) if record.status() != SettlementStatus::Settled => {}
                 found => return Ok(found),
             }
@@ -303,8 +288,8 @@ impl Reconciler {
 
     /// Applies the open offers to the book. Returns the position after which events are new to the book.
     async fn read_offers(&self) -> Result<Option<u64>, Problem> {
-        let position = self.journal.last_position().await?;
-        let open = self.journal.open_proposals().await?;
+        let position = self.engine.journal.last_position().await?;
+        let open = self.engine.journal.open_proposals().await?;
         self.state.with_book(|book| open.iter().for_each(|record| book.apply(record)));
         Ok(position)
     }

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use ledger::{Leg, Party, Quantity, SettlementReference};
 use proto::Problem;
 
+use super::dependencies::InstructionDependencies;
 use super::entry::{InstructionDetails, QueuedInstruction};
 use crate::base::error::{EngineError, parse_field};
-use crate::history::assets::Assets;
-use crate::history::names::Names;
 use crate::history::references::ReferenceResolver;
 use crate::model::calendar::SettlementDate;
 use crate::model::caller::Caller;
@@ -17,9 +16,7 @@ use crate::model::record::TRADE_REFERENCE_BYTES_MAX;
 use crate::model::reference_forms::parse_reference_forms;
 use crate::model::request::{Amendment, QUANTITY_MAX, QueuedAction, QueuedRequest};
 use crate::settle::daily_totals::Delivery;
-use crate::settle::gate::SettlementGate;
 use crate::settle::settings::parse_non_negative_amount;
-use crate::settle::settler::Settler;
 use crate::settle::swap::swap_signers;
 
 /// The number of days after its settlement date for which an instruction is retried by default.
@@ -31,10 +28,7 @@ pub(super) const DEFAULT_PRIORITY: u8 = 5;
 /// Parses and validates requests to queue or amend an instruction.
 #[derive(Debug)]
 pub(super) struct RequestParser {
-    pub(super) gate: Arc<SettlementGate>,
-    pub(super) names: Arc<Names>,
-    pub(super) assets: Arc<Assets>,
-    pub(super) settler: Arc<Settler>,
+    pub(super) engine: Arc<InstructionDependencies>,
     pub(super) references: ReferenceResolver,
 }
 
@@ -46,11 +40,11 @@ impl RequestParser {
         request: &QueuedRequest,
         is_dry_run: bool,
     ) -> Result<(SettlementReference, InstructionDetails), EngineError> {
-        let (action, party) = (request.action, self.names.party("party", &request.party)?);
+        let (action, party) = (request.action, self.engine.names.party("party", &request.party)?);
         caller.may_act_for(&party)?;
-        self.names.signer(&party)?;
+        self.engine.names.signer(&party)?;
         let counterparty = match (&request.counterparty, action) {
-            (Some(text), _) => self.names.party("counterparty", text)?,
+            (Some(text), _) => self.engine.names.party("counterparty", text)?,
             (None, QueuedAction::Issue) => party,
             (None, _) => return Err(Problem::bad_request("counterparty", "is missing").into()),
         };
@@ -62,7 +56,7 @@ impl RequestParser {
         }
         let counterparty_reference = match (&request.counterparty_reference, action) {
             (theirs, QueuedAction::Swap) => {
-                swap_signers(&self.names, caller, [party, counterparty])?;
+                swap_signers(&self.engine.names, caller, [party, counterparty])?;
                 let theirs =
                     parse_reference_forms("counterparty_reference", theirs.as_ref().unwrap_or(&request.reference))?;
                 Some(self.references.for_submission(counterparty, &theirs).await?)
@@ -106,7 +100,7 @@ impl RequestParser {
     ) -> Result<InstructionDetails, Problem> {
         let party = details.party();
         if let Some(text) = &amendment.counterparty {
-            let other = self.names.party("counterparty", text)?;
+            let other = self.engine.names.party("counterparty", text)?;
             if details.action == QueuedAction::Swap && other != details.counterparty() {
                 return Err(Problem::bad_request(
                     "counterparty",
@@ -130,7 +124,7 @@ impl RequestParser {
         let mut tolerated = details.tolerance.map(|quantity| (cash_before, quantity));
         if let Some(text) = &amendment.tolerance {
             tolerated = match non_blank(text) {
-                Some(text) => Some(parse_non_negative_amount(&self.assets, "tolerance", text).await?),
+                Some(text) => Some(parse_non_negative_amount(&self.engine.assets, "tolerance", text).await?),
                 None => None,
             };
         }
@@ -160,12 +154,12 @@ impl RequestParser {
         [payer, receiver]: [Party; 2],
         is_dry_run: bool,
     ) -> Result<Leg, Problem> {
-        if self.assets.refresh(Some(text)).await?.is_some() {
+        if self.engine.assets.refresh(Some(text)).await?.is_some() {
             let reason = "specifies an asset that has neither been described nor issued: check it, or ask its issuer to \
                  describe it";
             return Err(Problem::bad_request(field, reason));
         }
-        let (asset, quantity) = self.assets.parse_amount(field, text, is_dry_run).await?;
+        let (asset, quantity) = self.engine.assets.parse_amount(field, text, is_dry_run).await?;
         match quantity <= QUANTITY_MAX {
             true => Ok(Leg { payer, receiver, asset, quantity }),
             false => Err(Problem::bad_request(field, "exceeds the limit of 10^30 minor units for queued instructions")),
@@ -176,8 +170,8 @@ impl RequestParser {
         let InstructionDetails { action, deliver, receive, date, last_day, priority, .. } = *details;
         let (is_issue, has_two_legs) =
             (action == QueuedAction::Issue, matches!(action, QueuedAction::Trade | QueuedAction::Swap));
-        let is_local = receive.filter(|receive| self.names.is_own(&receive.payer));
-        let cannot_swap = is_local.is_some_and(|receive| !self.settler.can_swap([deliver.asset, receive.asset]));
+        let is_local = receive.filter(|receive| self.engine.names.is_own(&receive.payer));
+        let cannot_swap = is_local.is_some_and(|receive| !self.engine.settler.can_swap([deliver.asset, receive.asset]));
         let faults = [
             (!is_issue && deliver.payer == deliver.receiver, "counterparty", "must differ from the party"),
             (
@@ -208,9 +202,10 @@ impl RequestParser {
     /// Counts an instruction towards the daily totals, except in a dry run. The instruction needs an approval if a
     /// total then exceeds its threshold.
     pub(super) fn apply_daily_threshold(&self, entry: &mut QueuedInstruction, is_dry_run: bool) {
-        let rules = self.gate.rules();
+        let rules = self.engine.gate.rules();
         for delivery in entry.deliveries().collect::<Vec<_>>() {
             if self
+                .engine
                 .gate
                 .totals
                 .reserve(&rules, Delivery { reference: delivery.reference.filter(|_| !is_dry_run), ..delivery })
@@ -227,7 +222,7 @@ impl RequestParser {
         entry: &mut QueuedInstruction,
         today: SettlementDate,
     ) -> Result<(), Problem> {
-        let (rules, details) = (self.gate.rules(), &entry.details);
+        let (rules, details) = (self.engine.gate.rules(), &entry.details);
         for (field, date) in [("settlement_date", details.date), ("last_day", details.last_day)] {
             if date > Some(today.plus(DAYS_AHEAD_MAX)) {
                 return Err(Problem::bad_request(field, "is more than ten years ahead"));
@@ -250,7 +245,7 @@ impl RequestParser {
         let default_tolerance =
             rules.tolerances.get(&(details.party(), details.deliver.asset)).filter(|_| details.is_purchase());
         entry.tolerance = details.tolerance.or(default_tolerance.copied()).unwrap_or(Quantity::ZERO);
-        entry.is_remote = !self.names.is_own(&details.counterparty());
+        entry.is_remote = !self.engine.names.is_own(&details.counterparty());
         let (signers, legs) = (details.signers(), entry.legs_with_tolerance());
         signers.iter().try_for_each(|party| caller.may_deliver(party, &legs))?;
         if entry.approval != Approval::NotNeeded || signers.iter().any(|party| rules.needs_approval(party, &legs)) {

@@ -11,13 +11,10 @@ use seams::saturating;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::attempt::Executor;
+use super::dependencies::InstructionDependencies;
 use super::funds::Amounts;
 use super::reconcile::Reconciler;
 use super::state::{BookStore, RETRY_PAUSE};
-use crate::history::calendar::Calendar;
-use crate::history::follower::Follower;
-use crate::history::holdings::Holdings;
-use crate::history::journal::Journal;
 
 /// How often events are read while the ledger is producing batches.
 const BUSY_PAUSE: Duration = Duration::from_millis(25);
@@ -33,10 +30,7 @@ const IDLE_LINGER: Duration = Duration::from_secs(60);
 /// Starts the attempts that are due.
 #[derive(Debug)]
 pub(super) struct Scheduler {
-    pub(super) calendar: Arc<Calendar>,
-    pub(super) journal: Arc<Journal>,
-    pub(super) follower: Arc<Follower>,
-    pub(super) holdings: Arc<Holdings>,
+    pub(super) engine: Arc<InstructionDependencies>,
     pub(super) state: Arc<BookStore>,
     pub(super) reconciler: Arc<Reconciler>,
     pub(super) executor: Arc<Executor>,
@@ -64,21 +58,21 @@ impl Scheduler {
             sleep(SWEEP_INTERVAL).await;
             let Some(date) = self.state.with_book(|book| book.next_date()) else { continue };
             // a failure is retried in the next round
-            drop(self.calendar.calibrate().await);
-            drop(self.calendar.advance_to(self.calendar.zone().start_of(date)).await);
+            drop(self.engine.calendar.calibrate().await);
+            drop(self.engine.calendar.advance_to(self.engine.calendar.zone().start_of(date)).await);
             self.state.with_book(|_book| {});
         }
     }
 
     async fn schedule_while_open(self: &Arc<Self>, key_changes_read: &mut u64) -> Result<(), Problem> {
-        let mut reached = self.follower.watch_reached_batch();
+        let mut reached = self.engine.follower.watch_reached_batch();
         let (mut swept_at, mut swept_batch, mut last_open_at) = (Instant::now(), 0, Instant::now());
         while last_open_at.elapsed() < IDLE_LINGER {
             let batch = *reached.borrow_and_update();
-            let key_changes = *self.executor.names.watch_key_changes().borrow();
+            let key_changes = *self.engine.names.watch_key_changes().borrow();
             let have_keys_changed = key_changes != *key_changes_read;
             if have_keys_changed
-                || self.journal.adoption_count() != self.reconciler.seen_adoption_count.load(Ordering::Relaxed)
+                || self.engine.journal.adoption_count() != self.reconciler.seen_adoption_count.load(Ordering::Relaxed)
             {
                 Box::pin(self.reconciler.read_after_gap(have_keys_changed)).await?;
                 *key_changes_read = key_changes;
@@ -121,7 +115,7 @@ impl Scheduler {
 
     async fn read_funds(self: Arc<Self>, party: Party) {
         let started_at = Instant::now();
-        let read = self.holdings.balances(&party).await.ok().map(|held| {
+        let read = self.engine.holdings.balances(&party).await.ok().map(|held| {
             // A balance that overflows `i128` covers any instruction.
             let free = |free: client::Total| free.to_string().parse().unwrap_or(i128::MAX).max(0);
             held.into_iter().map(|(asset, held)| (asset, free(held.free))).collect::<Amounts>()

@@ -8,6 +8,7 @@ use proto::Problem;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+use super::dependencies::InstructionDependencies;
 use super::entry::{QueuedInstruction, QueuedState};
 use super::exceptions::Auditor;
 use super::publisher::Publisher;
@@ -16,15 +17,11 @@ use super::store::StoreScan;
 use super::sums::InstructionTotal;
 use super::view::{InstructionSnapshot, QueuedView, Renderer};
 use crate::base::error::parse_field;
-use crate::history::assets::Assets;
-use crate::history::calendar::Calendar;
 use crate::history::journal::{AmountFilter, ReferencePart};
-use crate::history::names::Names;
 use crate::model::calendar::SettlementDate;
 use crate::model::reference_forms::parse_reference_forms;
 use crate::model::request::QueuedName;
 use crate::model::visibility::Visibility;
-use crate::settle::control_log::ControlLog;
 
 /// The maximum number of stored instructions scanned for one page. The scan then stops even if it found nothing.
 const SCANNED_ENTRIES_MAX: usize = 10_000;
@@ -123,10 +120,7 @@ struct InstructionFilter<'a> {
 /// Serves read requests for queued instructions.
 #[derive(Debug)]
 pub(super) struct Queries {
-    pub(super) calendar: Arc<Calendar>,
-    pub(super) controls: Arc<ControlLog>,
-    pub(super) names: Arc<Names>,
-    pub(super) assets: Arc<Assets>,
+    pub(super) engine: Arc<InstructionDependencies>,
     pub(super) state: Arc<BookStore>,
     pub(super) publisher: Arc<Publisher>,
     pub(super) auditor: Arc<Auditor>,
@@ -178,7 +172,7 @@ impl Queries {
 
     pub(super) async fn sums(&self, visibility: &Visibility) -> Result<DaySums, Problem> {
         // If the ledger is unreachable, its last known date is used.
-        drop(self.calendar.refresh().await);
+        drop(self.engine.calendar.refresh().await);
         let (date, (by_state, netted)) =
             self.state.with_book(|book| (book.today.to_string(), book.sums.visible_to(visibility)));
         let mut states = Vec::new();
@@ -186,11 +180,11 @@ impl Queries {
             states.push(self.state_sum(state, by_state.get(&state).unwrap_or(&InstructionTotal::default())).await?);
         }
         let netted = self.state_sum(QueuedState::Settled, &netted).await?;
-        Ok(DaySums { date, time_zone: self.calendar.zone().to_string(), states, netted })
+        Ok(DaySums { date, time_zone: self.engine.calendar.zone().to_string(), states, netted })
     }
 
     pub(super) async fn instruction_number(&self, visibility: &Visibility, name: &QueuedName) -> Result<u64, Problem> {
-        let party = name.party.as_deref().map(|party| self.names.party("party", party)).transpose()?;
+        let party = name.party.as_deref().map(|party| self.engine.names.party("party", party)).transpose()?;
         let mut users = Vec::new();
         for form in parse_reference_forms("reference", &name.reference)?.all() {
             users.extend(self.state.store.parties_using(form.clone()).await?);
@@ -200,7 +194,8 @@ impl Queries {
             [] => Err(Problem::not_found("queued instruction with the reference", visible_text(&name.reference))),
             [(_, first), others @ ..] if others.iter().all(|(_, other)| other == first) => Ok(*first),
             several => {
-                let names: Vec<String> = several.iter().map(|(party, _)| self.names.book().party_text(party)).collect();
+                let names: Vec<String> =
+                    several.iter().map(|(party, _)| self.engine.names.book().party_text(party)).collect();
                 Err(Problem::bad_request(
                     "party",
                     format!("is required because {} use this reference", names.join(" and ")),
@@ -229,7 +224,7 @@ impl Queries {
         let views = self.views(visibility, numbers).await?;
         if !is_published {
             // Some stops may have been published just before the timeout.
-            self.controls.until_leases_expire().await;
+            self.engine.controls.until_leases_expire().await;
         }
         Ok(views)
     }
@@ -260,28 +255,28 @@ impl Queries {
         search: &QueuedSearch,
     ) -> Result<InstructionFilter<'a>, Problem> {
         let day = |field, text: &Option<String>| text.as_deref().map(|text| parse_field(field, text)).transpose();
-        let asset = search.asset.as_deref().map(|text| self.names.asset("asset", text)).transpose()?;
+        let asset = search.asset.as_deref().map(|text| self.engine.names.asset("asset", text)).transpose()?;
         Ok(InstructionFilter {
             visibility,
-            party: search.party.as_deref().map(|text| self.names.party("party", text)).transpose()?,
+            party: search.party.as_deref().map(|text| self.engine.names.party("party", text)).transpose()?,
             text: search.search.as_deref().map(|text| ReferencePart::parse("search", text)).transpose()?,
             amount: search
                 .amount
                 .as_deref()
-                .map(|it| AmountFilter::parse(&self.names, "amount", it, asset))
+                .map(|it| AmountFilter::parse(&self.engine.names, "amount", it, asset))
                 .transpose()?,
             asset,
             date_range: [day("from", &search.from)?, day("to", &search.to)?],
             file: search.file,
             exception: search.exception,
-            ended_since: search.is_of_today.then(|| self.calendar.zone().start_of(self.calendar.today())),
+            ended_since: search.is_of_today.then(|| self.engine.calendar.zone().start_of(self.engine.calendar.today())),
         })
     }
 
     fn matches_filter(&self, filter: &InstructionFilter<'_>, entry: &QueuedInstruction) -> bool {
         let (details, [from, to]) = (&entry.details, filter.date_range);
         let (signers, legs) = (details.signers(), details.legs());
-        let day = || details.date.or_else(|| Some(self.calendar.zone().date_at(entry.history.first()?.time)));
+        let day = || details.date.or_else(|| Some(self.engine.calendar.zone().date_at(entry.history.first()?.time)));
         let mut references = [&details.counterparty_reference, &details.common_reference]
             .into_iter()
             .flatten()
@@ -304,7 +299,7 @@ impl Queries {
         let mut found = Vec::new();
         for number in numbers {
             for leg in self.state.entry(number).await?.details.legs().iter().filter(|leg| amount.may_match(leg)) {
-                let decimals = self.assets.description(&leg.asset).await?.map_or(0, |it| it.decimals);
+                let decimals = self.engine.assets.description(&leg.asset).await?.map_or(0, |it| it.decimals);
                 found.extend(amount.matches_exactly(leg, decimals).then_some(number));
             }
         }
@@ -315,7 +310,7 @@ impl Queries {
     async fn state_sum(&self, state: QueuedState, sum: &InstructionTotal) -> Result<StateSum, Problem> {
         let mut amounts = Vec::new();
         for (asset, quantity) in &sum.amounts {
-            amounts.push(self.assets.amount_text(asset, quantity).await?);
+            amounts.push(self.engine.assets.amount_text(asset, quantity).await?);
         }
         Ok(StateSum { state, instructions: sum.count.unsigned_abs(), matched: sum.matched.unsigned_abs(), amounts })
     }

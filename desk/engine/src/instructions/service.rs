@@ -8,6 +8,7 @@ use proto::Problem;
 use tokio::time::sleep;
 
 use super::changes::{ChangeProcessor, SourceFile};
+use super::dependencies::InstructionDependencies;
 use super::exceptions::Auditor;
 use super::file_instructions::{FileApproval, FileChanges, FileInstructions};
 use super::intake::Intake;
@@ -19,28 +20,18 @@ use super::search::{DaySums, Queries, QueuedPage, QueuedSearch};
 use super::state::{BookStore, RETRY_PAUSE};
 use super::view::{QueuedPreview, QueuedView};
 use crate::base::error::{DeskFault, EngineError};
-use crate::history::assets::Assets;
 use crate::history::calendar::Calendar;
-use crate::history::follower::Follower;
-use crate::history::names::Names;
 use crate::model::calendar::{DeskTimeZone, SettlementDate};
 use crate::model::caller::Caller;
 use crate::model::control::HoldLevel;
 use crate::model::request::{QueuedChange, QueuedName, QueuedRequest};
 use crate::model::visibility::Visibility;
-use crate::settle::control_log::ControlLog;
-use crate::settle::gate::SettlementGate;
 use crate::settle::settings::DaySettings;
 
 /// Queues instructions and settles them when possible. A facade that delegates to its components.
 #[derive(Debug)]
 pub struct InstructionService {
-    pub(super) calendar: Arc<Calendar>,
-    pub(super) controls: Arc<ControlLog>,
-    pub(super) gate: Arc<SettlementGate>,
-    pub(super) names: Arc<Names>,
-    pub(super) assets: Arc<Assets>,
-    pub(super) follower: Arc<Follower>,
+    pub(super) engine: Arc<InstructionDependencies>,
     pub(super) state: Arc<BookStore>,
     pub(super) reconciler: Arc<Reconciler>,
     pub(super) publisher: Arc<Publisher>,
@@ -56,36 +47,36 @@ pub struct InstructionService {
 impl InstructionService {
     /// The desk's time zone.
     pub fn time_zone(&self) -> DeskTimeZone {
-        self.calendar.zone()
+        self.engine.calendar.zone()
     }
 
     pub(crate) fn calendar(&self) -> &Calendar {
-        &self.calendar
+        &self.engine.calendar
     }
 
     /// The time of day, corrected if the local clock is known to differ from the ledger's.
     pub fn now(&self) -> LogTime {
-        self.calendar.timestamp()
+        self.engine.calendar.timestamp()
     }
 
     /// Returns the date of the current log time in the desk's time zone.
     pub fn today(&self) -> SettlementDate {
-        self.calendar.today()
+        self.engine.calendar.today()
     }
 
     /// Whether any approval threshold is configured.
     pub fn has_approval_thresholds(&self) -> bool {
-        !self.gate.rules().approval_above.is_empty()
+        !self.engine.gate.rules().approval_above.is_empty()
     }
 
     /// Whether delivering `quantity` of `asset` requires an approval.
     pub fn exceeds_approval_threshold(&self, asset: &AssetType, quantity: Quantity) -> bool {
-        self.gate.rules().exceeds_approval_threshold(asset, quantity)
+        self.engine.gate.rules().exceeds_approval_threshold(asset, quantity)
     }
 
     /// Returns the settings that are visible to the caller.
     pub async fn settings(&self, visibility: &Visibility) -> Result<DaySettings, Problem> {
-        self.gate.rules().to_settings(visibility, &self.names, &self.assets).await
+        self.engine.gate.rules().to_settings(visibility, &self.engine.names, &self.engine.assets).await
     }
 
     /// Updates the settings that `change` names, and returns all settings. A dry run only returns what they would be.
@@ -95,14 +86,14 @@ impl InstructionService {
     /// If a setting is invalid, or cannot be stored.
     pub async fn change_settings(&self, change: &DaySettings, is_dry_run: bool) -> Result<DaySettings, Problem> {
         let _guard = self.intake.last_number.lock().await;
-        let rules = self.gate.rules().with_changes(change, &self.names, &self.assets).await?;
-        let settings = rules.to_settings(&Visibility::ALL, &self.names, &self.assets).await?;
+        let rules = self.engine.gate.rules().with_changes(change, &self.engine.names, &self.engine.assets).await?;
+        let settings = rules.to_settings(&Visibility::ALL, &self.engine.names, &self.engine.assets).await?;
         if !is_dry_run {
             // Update the in-memory rules before awaiting the write, because the write continues even if the caller
             // disconnects.
             let stored = self.state.store.set_settings(rules.encode());
-            self.calendar.set_business_days(rules.business_days.clone());
-            self.gate.set_rules(rules);
+            self.engine.calendar.set_business_days(rules.business_days.clone());
+            self.engine.gate.set_rules(rules);
             if change.netting_groups.is_some() || change.netting_rates.is_some() {
                 self.state.with_book(|book| book.queues.reseed_all());
             }
@@ -240,7 +231,7 @@ impl InstructionService {
 
     /// Immediately checks for instructions that settled despite a stop. The check otherwise runs in the background.
     pub async fn find_exceptions(&self) -> Result<(), Problem> {
-        drop(self.follower.staleness_warning().await);
+        drop(self.engine.follower.staleness_warning().await);
         self.reconciler.read_events().await?;
         self.auditor.sweep().await
     }
@@ -281,7 +272,7 @@ impl InstructionService {
             never = self.scheduler.run() => never,
             never = self.scheduler.watch_dates() => never,
             never = self.publisher.run() => never,
-            never = self.controls.run_lease_renewal() => never,
+            never = self.engine.controls.run_lease_renewal() => never,
             never = self.auditor.run() => never,
             never = self.netter.run() => never,
         }

@@ -8,6 +8,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::book::Book;
+use super::dependencies::InstructionDependencies;
 use super::entry::{InstructionEnd, QueuedInstruction, QueuedState};
 use super::hold::HoldReason;
 use super::matching::{Side, SideField};
@@ -16,16 +17,11 @@ use super::queues::Shortfall;
 use super::reconcile::Reconciler;
 use super::steps::HistoryStep;
 use crate::base::error::EngineError;
-use crate::history::assets::Assets;
-use crate::history::calendar::Calendar;
-use crate::history::names::Names;
-use crate::history::view::Presenter;
 use crate::model::calendar::SettlementDate;
 use crate::model::control::{Approval, StopReason};
 use crate::model::record::time_text;
 use crate::model::request::QueuedAction;
 use crate::model::visibility::Visibility;
-use crate::settle::gate::SettlementGate;
 
 pub(super) const OTHER_TERMS_MESSAGE: &str = "its reference has different terms at another desk, or was amended after this \
     desk's data was copied. Amend the instruction to match the other desk, or cancel it here, which cancels it at \
@@ -218,11 +214,7 @@ impl InstructionSnapshot {
 /// Turns instructions into views.
 #[derive(Debug)]
 pub(super) struct Renderer {
-    pub(super) calendar: Arc<Calendar>,
-    pub(super) gate: Arc<SettlementGate>,
-    pub(super) names: Arc<Names>,
-    pub(super) assets: Arc<Assets>,
-    pub(super) presenter: Arc<Presenter>,
+    pub(super) engine: Arc<InstructionDependencies>,
     pub(super) reconciler: Arc<Reconciler>,
 }
 
@@ -232,7 +224,7 @@ impl Renderer {
         visibility: &Visibility,
         snapshot: InstructionSnapshot,
     ) -> Result<QueuedView, Problem> {
-        let (book, entry, state) = (self.names.book(), &snapshot.entry, snapshot.state);
+        let (book, entry, state) = (self.engine.names.book(), &snapshot.entry, snapshot.state);
         let (details, text) = (&entry.details, |reference: &ledger::SettlementReference| reference.to_string());
         let mut settlement = None;
         if let Some((InstructionEnd::Settled { transaction, position, legs, is_netted }, _)) = &entry.end {
@@ -260,7 +252,7 @@ impl Renderer {
             || (entry.has_unpublished_controls() && !state.is_final());
         let bound_references = if is_bound { entry.reference_ids() } else { Vec::new() };
         let local_only = (entry.has_unpublished_controls() && !state.is_final())
-            || bound_references.iter().any(|it| self.gate.references().cancelled.contains_key(it));
+            || bound_references.iter().any(|it| self.engine.gate.references().cancelled.contains_key(it));
         let reason =
             self.state_reason(visibility, &snapshot).await? + &self.describe_other_use(visibility, entry).await?;
         Ok(QueuedView {
@@ -301,7 +293,7 @@ impl Renderer {
         repeats: bool,
     ) -> Result<QueuedPreview, EngineError> {
         let needs_approval = entry.approval == Approval::Awaited;
-        let counterparty = self.names.book().party_text(&entry.details.counterparty());
+        let counterparty = self.engine.names.book().party_text(&entry.details.counterparty());
         let conditions = [
             needs_approval.then(|| "another token has approved it".to_owned()),
             entry.holds().first().map(|_| "it is released".to_owned()),
@@ -311,8 +303,8 @@ impl Renderer {
             (entry.details.action != QueuedAction::Issue).then(|| "funds are available".to_owned()),
         ];
         let conditions: Vec<String> = conditions.into_iter().flatten().collect();
-        let from = Some(self.calendar.first_business_day(entry.details.date))
-            .filter(|date| *date > self.calendar.today())
+        let from = Some(self.engine.calendar.first_business_day(entry.details.date))
+            .filter(|date| *date > self.engine.calendar.today())
             .map_or("now".to_owned(), |it| it.to_string());
         let when = match &entry.end {
             Some((InstructionEnd::Settled { .. }, _)) => "The instruction has settled.".to_owned(),
@@ -337,21 +329,21 @@ impl Renderer {
 
     async fn describe(&self, entry: &QueuedInstruction) -> Result<String, Problem> {
         let kind = if entry.details.action == QueuedAction::Issue { EventKind::Issued } else { EventKind::Paid };
-        let legs = self.presenter.legs_text(&entry.details.legs(), kind).await?;
+        let legs = self.engine.presenter.legs_text(&entry.details.legs(), kind).await?;
         if entry.tolerance == Quantity::ZERO {
             return Ok(legs);
         }
-        let tolerance = self.assets.amount_text(&entry.details.deliver.asset, entry.tolerance).await?;
+        let tolerance = self.engine.assets.amount_text(&entry.details.deliver.asset, entry.tolerance).await?;
         Ok(format!("{legs}; the cash may differ by {tolerance} at most"))
     }
 
     async fn state_reason(&self, visibility: &Visibility, snapshot: &InstructionSnapshot) -> Result<String, Problem> {
         let entry = &snapshot.entry;
-        let other = self.names.book().party_text(&entry.details.counterparty());
+        let other = self.engine.names.book().party_text(&entry.details.counterparty());
         if let Some(party) = snapshot.blocked_party.filter(|_| snapshot.state == QueuedState::OnHold) {
-            let blocked_reason = self.names.blocked_reason(&party).filter(|_| visibility.includes(&party));
+            let blocked_reason = self.engine.names.blocked_reason(&party).filter(|_| visibility.includes(&party));
             return Ok(blocked_reason.unwrap_or_else(|| {
-                format!("the desk is waiting for the keys of {}", self.names.book().party_text(&party))
+                format!("the desk is waiting for the keys of {}", self.engine.names.book().party_text(&party))
             }));
         }
         Ok(match (snapshot.state, &entry.end) {
@@ -379,7 +371,7 @@ impl Renderer {
             }
             (QueuedState::OnHold, _) if entry.holds().is_empty() => format!("{other} has its side on hold"),
             (QueuedState::OnHold, _) => entry.holds().iter().map(ToString::to_string).collect::<Vec<_>>().join("; "),
-            (QueuedState::NotDue, _) => match self.calendar.first_business_day(snapshot.partner_date) {
+            (QueuedState::NotDue, _) => match self.engine.calendar.first_business_day(snapshot.partner_date) {
                 day if Some(day) == snapshot.partner_date => format!("the instruction is due on {day}"),
                 day => format!("the instruction is due on the next business day, {day}"),
             },
@@ -430,9 +422,11 @@ impl Renderer {
         let mut reasons = Vec::new();
         for (Shortfall { need, free, .. }, reserved_by) in &snapshot.shortfalls {
             let (party, asset) = &need.account;
-            let (name, required) =
-                (self.names.book().party_text(party), self.assets.amount_text(asset, need.quantity).await?);
-            let free = self.assets.amount_text(asset, free).await?;
+            let (name, required) = (
+                self.engine.names.book().party_text(party),
+                self.engine.assets.amount_text(asset, need.quantity).await?,
+            );
+            let free = self.engine.assets.amount_text(asset, free).await?;
             reasons.push(match reserved_by {
                 _ if !visibility.includes(party) => format!("{name} cannot deliver {required} yet"),
                 Some(earlier) => format!("{name} must deliver {required}, but its {free} are reserved for {earlier:?}"),
@@ -466,7 +460,7 @@ impl Renderer {
     async fn field_name_and_value(&self, side: &Side, field: SideField) -> Result<(&'static str, String), Problem> {
         Ok(match field {
             SideField::Direction => ("direction", if side.is_buyer { "buys" } else { "sells" }.to_owned()),
-            SideField::Security => ("security", self.names.book().asset_text(&side.security.asset)),
+            SideField::Security => ("security", self.engine.names.book().asset_text(&side.security.asset)),
             SideField::Quantity => ("quantity", self.amount_text(&side.security).await?),
             SideField::Cash => ("cash", self.amount_text(&side.cash).await?),
             SideField::Date => ("settlement_date", side.date.iter().map(ToString::to_string).collect()),
@@ -476,7 +470,7 @@ impl Renderer {
     }
 
     async fn amount_text(&self, leg: &Leg) -> Result<String, Problem> {
-        self.assets.amount_text(&leg.asset, leg.quantity).await
+        self.engine.assets.amount_text(&leg.asset, leg.quantity).await
     }
 
     async fn optional_amount_text(&self, leg: Option<Leg>) -> Result<Option<String>, Problem> {

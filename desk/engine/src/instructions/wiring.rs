@@ -1,17 +1,16 @@
-//! Opens the instructions' database, and connects the components of a [`InstructionService`].
+//! Opens the instructions' database, and connects the components of an [`InstructionService`].
 
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
-use client::Client;
-use client::strategy::Outbox;
 use seams::sync::Mutex;
 use tokio::sync::{Notify, watch};
 
 use super::attempt::Executor;
 use super::book::Book;
 use super::changes::ChangeProcessor;
+use super::dependencies::InstructionDependencies;
 use super::exceptions::Auditor;
 use super::file_instructions::FileChanges;
 use super::intake::Intake;
@@ -29,20 +28,8 @@ use super::view::Renderer;
 use crate::base::disk::DeskDisk;
 use crate::base::error::DeskFault;
 use crate::base::keyed::RefCountedMap;
-use crate::history::assets::Assets;
-use crate::history::calendar::Calendar;
-use crate::history::follower::Follower;
-use crate::history::holdings::Holdings;
-use crate::history::journal::Journal;
-use crate::history::lookup::Lookup;
-use crate::history::names::Names;
 use crate::history::references::ReferenceResolver;
-use crate::history::view::Presenter;
-use crate::settle::control_log::ControlLog;
-use crate::settle::gate::SettlementGate;
-use crate::settle::proposals::Proposals;
 use crate::settle::settings::DayRules;
-use crate::settle::settler::Settler;
 
 /// The opened database of queued instructions. It is opened before the journal, so that it can record first that the
 /// journal is new.
@@ -64,51 +51,22 @@ impl InstructionFile {
     }
 }
 
-/// The engine components that the instruction service uses.
-#[derive(Debug)]
-pub(crate) struct InstructionDependencies {
-    pub(crate) client: Client,
-    pub(crate) disk: Arc<dyn DeskDisk>,
-    pub(crate) outbox: Outbox,
-    pub(crate) controls: Arc<ControlLog>,
-    pub(crate) calendar: Arc<Calendar>,
-    pub(crate) gate: Arc<SettlementGate>,
-    pub(crate) journal: Arc<Journal>,
-    pub(crate) names: Arc<Names>,
-    pub(crate) assets: Arc<Assets>,
-    pub(crate) follower: Arc<Follower>,
-    pub(crate) lookup: Arc<Lookup>,
-    pub(crate) proposals: Arc<Proposals>,
-    pub(crate) settler: Arc<Settler>,
-    pub(crate) holdings: Arc<Holdings>,
-    pub(crate) presenter: Arc<Presenter>,
-}
-
 impl InstructionService {
-    #[expect(clippy::too_many_lines, reason = "a flat list of dependencies")]
     pub(crate) fn new(
         InstructionFile { store, stored }: InstructionFile,
-        dependencies: &InstructionDependencies,
+        dependencies: InstructionDependencies,
     ) -> Arc<Self> {
+        let engine = Arc::new(dependencies);
         let state = Arc::new(BookStore {
-            calendar: Arc::clone(&dependencies.calendar),
+            calendar: Arc::clone(&engine.calendar),
             store,
-            book: Mutex::new(Book::new(&dependencies.names, &dependencies.gate)),
+            book: Mutex::new(Book::new(&engine.names, &engine.gate)),
             wake_scheduler: Notify::new(),
             netting: NettingState::default(),
             wake_publisher: Notify::new(),
         });
         let reconciler = Arc::new(Reconciler {
-            client: dependencies.client.clone(),
-            disk: Arc::clone(&dependencies.disk),
-            outbox: dependencies.outbox.clone(),
-            calendar: Arc::clone(&dependencies.calendar),
-            controls: Arc::clone(&dependencies.controls),
-            gate: Arc::clone(&dependencies.gate),
-            journal: Arc::clone(&dependencies.journal),
-            follower: Arc::clone(&dependencies.follower),
-            lookup: Arc::clone(&dependencies.lookup),
-            presenter: Arc::clone(&dependencies.presenter),
+            engine: Arc::clone(&engine),
             state: Arc::clone(&state),
             restore_kind: stored.restore_kind,
             event_cursor: tokio::sync::Mutex::default(),
@@ -116,53 +74,30 @@ impl InstructionService {
             token_levels: OnceLock::new(),
         });
         let publisher = Arc::new(Publisher {
-            client: dependencies.client.clone(),
-            controls: Arc::clone(&dependencies.controls),
-            gate: Arc::clone(&dependencies.gate),
-            names: Arc::clone(&dependencies.names),
-            follower: Arc::clone(&dependencies.follower),
+            engine: Arc::clone(&engine),
             state: Arc::clone(&state),
             reconciler: Arc::clone(&reconciler),
             progress: watch::Sender::new(()),
         });
         let auditor = Arc::new(Auditor {
-            calendar: Arc::clone(&dependencies.calendar),
-            journal: Arc::clone(&dependencies.journal),
-            follower: Arc::clone(&dependencies.follower),
+            engine: Arc::clone(&engine),
             state: Arc::clone(&state),
             reconciler: Arc::clone(&reconciler),
         });
-        let renderer = Arc::new(Renderer {
-            calendar: Arc::clone(&dependencies.calendar),
-            gate: Arc::clone(&dependencies.gate),
-            names: Arc::clone(&dependencies.names),
-            assets: Arc::clone(&dependencies.assets),
-            presenter: Arc::clone(&dependencies.presenter),
-            reconciler: Arc::clone(&reconciler),
-        });
+        let renderer = Arc::new(Renderer { engine: Arc::clone(&engine), reconciler: Arc::clone(&reconciler) });
         let queries = Arc::new(Queries {
-            calendar: Arc::clone(&dependencies.calendar),
-            controls: Arc::clone(&dependencies.controls),
-            names: Arc::clone(&dependencies.names),
-            assets: Arc::clone(&dependencies.assets),
+            engine: Arc::clone(&engine),
             state: Arc::clone(&state),
             publisher: Arc::clone(&publisher),
             auditor: Arc::clone(&auditor),
             renderer: Arc::clone(&renderer),
         });
         let parser = Arc::new(RequestParser {
-            gate: Arc::clone(&dependencies.gate),
-            names: Arc::clone(&dependencies.names),
-            assets: Arc::clone(&dependencies.assets),
-            settler: Arc::clone(&dependencies.settler),
-            references: ReferenceResolver::new(&dependencies.journal, &dependencies.lookup),
+            engine: Arc::clone(&engine),
+            references: ReferenceResolver::new(&engine.journal, &engine.lookup),
         });
         let intake = Arc::new(Intake {
-            calendar: Arc::clone(&dependencies.calendar),
-            controls: Arc::clone(&dependencies.controls),
-            gate: Arc::clone(&dependencies.gate),
-            names: Arc::clone(&dependencies.names),
-            follower: Arc::clone(&dependencies.follower),
+            engine: Arc::clone(&engine),
             state: Arc::clone(&state),
             reconciler: Arc::clone(&reconciler),
             renderer: Arc::clone(&renderer),
@@ -171,62 +106,39 @@ impl InstructionService {
             last_number: tokio::sync::Mutex::new(stored.last_number),
         });
         let changes = Arc::new(ChangeProcessor {
-            calendar: Arc::clone(&dependencies.calendar),
-            gate: Arc::clone(&dependencies.gate),
-            names: Arc::clone(&dependencies.names),
-            follower: Arc::clone(&dependencies.follower),
+            engine: Arc::clone(&engine),
             state: Arc::clone(&state),
             reconciler: Arc::clone(&reconciler),
-            renderer: Arc::clone(&renderer),
+            renderer,
             queries: Arc::clone(&queries),
-            parser: Arc::clone(&parser),
+            parser,
             locks: RefCountedMap::default(),
         });
         let files = Arc::new(FileChanges {
-            names: Arc::clone(&dependencies.names),
-            assets: Arc::clone(&dependencies.assets),
+            engine: Arc::clone(&engine),
             state: Arc::clone(&state),
             reconciler: Arc::clone(&reconciler),
             publisher: Arc::clone(&publisher),
             queries: Arc::clone(&queries),
         });
         let executor = Arc::new(Executor {
-            client: dependencies.client.clone(),
-            calendar: Arc::clone(&dependencies.calendar),
-            controls: Arc::clone(&dependencies.controls),
-            journal: Arc::clone(&dependencies.journal),
-            names: Arc::clone(&dependencies.names),
-            lookup: Arc::clone(&dependencies.lookup),
-            proposals: Arc::clone(&dependencies.proposals),
-            settler: Arc::clone(&dependencies.settler),
+            engine: Arc::clone(&engine),
             state: Arc::clone(&state),
             reconciler: Arc::clone(&reconciler),
         });
         let netter = Arc::new(Netter {
-            client: dependencies.client.clone(),
-            disk: Arc::clone(&dependencies.disk),
-            gate: Arc::clone(&dependencies.gate),
-            assets: Arc::clone(&dependencies.assets),
-            settler: Arc::clone(&dependencies.settler),
+            engine: Arc::clone(&engine),
             state: Arc::clone(&state),
             executor: Arc::clone(&executor),
         });
         let scheduler = Arc::new(Scheduler {
-            calendar: Arc::clone(&dependencies.calendar),
-            journal: Arc::clone(&dependencies.journal),
-            follower: Arc::clone(&dependencies.follower),
-            holdings: Arc::clone(&dependencies.holdings),
+            engine: Arc::clone(&engine),
             state: Arc::clone(&state),
             reconciler: Arc::clone(&reconciler),
-            executor: Arc::clone(&executor),
+            executor,
         });
         Arc::new(Self {
-            calendar: Arc::clone(&dependencies.calendar),
-            controls: Arc::clone(&dependencies.controls),
-            gate: Arc::clone(&dependencies.gate),
-            names: Arc::clone(&dependencies.names),
-            assets: Arc::clone(&dependencies.assets),
-            follower: Arc::clone(&dependencies.follower),
+            engine,
             state,
             reconciler,
             publisher,

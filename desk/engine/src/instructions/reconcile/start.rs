@@ -20,7 +20,7 @@ const CONCURRENT_LOOKUPS_MAX: usize = 64;
 impl Reconciler {
     /// Loads the book. Call it when the outbox is finished and the journal is current. It can be called again after a failure.
     pub(in crate::instructions) async fn load(&self) -> Result<(), Problem> {
-        let position = self.journal.last_position().await?;
+        let position = self.engine.journal.last_position().await?;
         let mut entries = self.scan_unsettled(StoreScan::Open).await?;
         if self.restore_kind == Some(RestoreKind::NewJournal) {
             entries.extend(self.scan_unsettled(StoreScan::Ended(QueuedState::Settled)).await?);
@@ -34,9 +34,9 @@ impl Reconciler {
             found.buffered(CONCURRENT_LOOKUPS_MAX).try_collect().await.map_err(|problem: Problem| problem)?;
         if !found.is_empty() {
             // A failure can be ignored, because the scheduler retries.
-            drop(self.calendar.refresh().await);
+            drop(self.engine.calendar.refresh().await);
         }
-        let since = self.calendar.zone().start_of(self.calendar.today());
+        let since = self.engine.calendar.zone().start_of(self.engine.calendar.today());
         let sums =
             self.state.store.fold_ended(since, InstructionTotals::default(), InstructionTotals::add_ended).await?;
         let cancellations = self.state.store.pending_cancellations().await?;
@@ -45,7 +45,7 @@ impl Reconciler {
         };
         let mut open = Vec::new();
         if !found.is_empty() {
-            open = self.journal.open_proposals().await?;
+            open = self.engine.journal.open_proposals().await?;
             *self.event_cursor.lock().await = Some(position);
         }
         self.state.with_book(|book| {
@@ -92,11 +92,11 @@ impl Reconciler {
     /// Whether the ledger is known to be missing the instruction's settlement.
     async fn is_rolled_back(&self, entry: &QueuedInstruction) -> Result<bool, Problem> {
         if self.recorded_settlements(entry).await?.0.is_some()
-            || !self.presenter.warnings().for_unused_reference([entry.party()]).await.is_empty()
+            || !self.engine.presenter.warnings().for_unused_reference([entry.party()]).await.is_empty()
         {
             return Ok(false);
         }
-        let reader = self.client.reading_as(vec![entry.party()]);
+        let reader = self.engine.client.reading_as(vec![entry.party()]);
         Ok(!entry.makes_offers() || reader.settled_by(&entry.terms().id(), Consistency::Linearizable).await?.is_none())
     }
 
