@@ -3,7 +3,7 @@
 
 #[path = "../../../lab/testing/own_process.rs"]
 mod own_process;
-mod probes;
+mod fixtures;
 
 mod processes;
 mod commands;

@@ -2,7 +2,7 @@
 
 use std::process::{Command, Output};
 
-use seams::process::ChildProcess;
+use crate::fixtures::process::TestProcess;
 
 fn seriatim(arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_seriatim")).args(arguments).output().unwrap()
@@ -109,19 +109,13 @@ fn a_prover_runs_at_a_lower_priority_than_a_node() {
     let start = |role: &str, options: &[&str]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
         command.args([role, "--attached", "--ready-json", "--http-listen", "127.0.0.1:0"]).args(options);
-        let (child, line) =
-            ChildProcess::announced(command.arg("--data-dir").arg(directory.path().join(role))).unwrap();
-        (child, serde_json::from_str::<serde_json::Value>(&line).unwrap())
+        TestProcess::announced(command.arg("--data-dir").arg(directory.path().join(role)), None).unwrap()
     };
-    // the nice value is field 19 in proc(5), and the name is field 2
-    let nice = |pid: u32| -> i32 {
-        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
-        stat.rsplit_once(')').unwrap().1.split_whitespace().nth(16).unwrap().parse().unwrap()
-    };
-    let (node, ready) = start("node", &["--id", "1", "--initialize", "--listen", "127.0.0.1:0"]);
-    let (prover, _) = start("prover", &["--nodes", ready["grpc"].as_str().unwrap()]);
-    let normal = nice(std::process::id());
-    assert_eq!([nice(node.id()), nice(prover.id())], [normal, (normal + 5).min(19)]);
+    let nice = |process: procfs::process::Process| process.stat().unwrap().nice;
+    let node = start("node", &["--id", "1", "--initialize", "--listen", "127.0.0.1:0"]);
+    let prover = start("prover", &["--nodes", node.announcement["grpc"].as_str().unwrap()]);
+    let normal = nice(procfs::process::Process::myself().unwrap());
+    assert_eq!([nice(node.procfs()), nice(prover.procfs())], [normal, (normal + 5).min(19)]);
 }
 
 #[test]

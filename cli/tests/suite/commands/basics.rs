@@ -262,15 +262,15 @@ fn a_command_running_as_process_1_exits_on_sigterm() {
     unshare.args(["--pid", "--fork", "--kill-child", env!("CARGO_BIN_EXE_seriatim")]);
     let waiting = unshare.args(["health", "ready", "--http", "127.0.0.1:1", "--within", "10min"]).spawn();
     let mut unshare_process = waiting.expect("this test needs unshare");
-    let listed = format!("/proc/{0}/task/{0}/children", unshare_process.id());
+    let parent = procfs::process::Process::new(unshare_process.id().try_into().unwrap()).unwrap();
     let deadline = Instant::now() + Duration::from_secs(60);
     let mut was_signalled = false;
     while unshare_process.try_wait().unwrap().is_none() {
-        if let Ok(children) = std::fs::read_to_string(&listed)
-            && let Some(child) = children.split_whitespace().next()
+        if let Ok(children) = parent.task_main_thread().and_then(|task| task.children())
+            && let Some(child) = children.first().map(u32::to_string)
         {
             // A signal that arrives before the command installs its handler is lost, so keep sending it.
-            was_signalled = Command::new("kill").args(["-TERM", child]).status().unwrap().success() || was_signalled;
+            was_signalled = Command::new("kill").args(["-TERM", &child]).status().unwrap().success() || was_signalled;
         }
         if Instant::now() > deadline {
             unshare_process.kill().unwrap();

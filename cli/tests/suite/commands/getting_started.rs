@@ -14,8 +14,8 @@ use serde_json::Value;
 use test_cluster::clients::connect;
 
 use super::basics::{run, seriatim, stderr_text, stdout_text};
-use super::secured::AnnouncedProcess;
 use super::support::{TestCluster, commit_sample_transaction, eventually, with_timeout};
+use crate::fixtures::process::{TestProcess, start_dev};
 
 /// Runs wallet commands with keys in a directory.
 pub(super) struct Wallets {
@@ -186,7 +186,7 @@ fn windows_line_ends_in_settings_are_ignored() {
 async fn a_development_cluster_restarts_on_its_data_when_its_ports_are_taken() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().to_str().unwrap();
-    let endpoints = |dev: &AnnouncedProcess| -> Vec<String> {
+    let endpoints = |dev: &TestProcess| -> Vec<String> {
         let listed = dev.announcement["endpoints"].as_array().unwrap();
         listed.iter().map(|endpoint| endpoint.as_str().unwrap().to_owned()).collect()
     };
@@ -197,7 +197,7 @@ async fn a_development_cluster_restarts_on_its_data_when_its_ports_are_taken() {
     let _default_port = TcpListener::bind("127.0.0.1:7404");
     let mut occupied_ports = Vec::new();
     for (number, expected_balance) in [(0, "1"), (1, "2"), (2, "3")] {
-        let dev = AnnouncedProcess::dev(&["--nodes", "4", "--validators", "1", "--data-dir", data]).await;
+        let dev = start_dev(&["--nodes", "4", "--validators", "1", "--data-dir", data]).await;
         wallets.endpoint = endpoints(&dev).join(",");
         wallets.run_ok("alice", &["issue", "GOLD", "1"]).await;
         let balance = wallets.json("alice", &["balance"]).await;
@@ -212,8 +212,8 @@ async fn a_development_cluster_restarts_on_its_data_when_its_ports_are_taken() {
     assert!(!occupied_ports.is_empty());
 }
 
-async fn single_node_dev() -> AnnouncedProcess {
-    AnnouncedProcess::dev(&["--nodes", "1", "--validators", "0"]).await
+async fn single_node_dev() -> TestProcess {
+    start_dev(&["--nodes", "1", "--validators", "0"]).await
 }
 
 /// `seriatim dev` verifies the retained history before it exits.
@@ -315,10 +315,10 @@ fn a_panic_in_a_tool_says_what_happened() {
 async fn a_demo_left_running_exits_successfully_on_interrupt() {
     let log = tempfile::NamedTempFile::new().unwrap();
     let mut command = seriatim(&["demo", "--keep", "--seconds", "6", "--pairs", "2", "--provers", "0"]);
-    let mut demo = seams::process::ChildProcess::logged(&mut command, log.path()).unwrap();
+    let mut demo = TestProcess::spawn(&mut command, log.path(), None);
     eventually(|| async { std::fs::read_to_string(&log).unwrap().find("gRPC") }).await;
     demo.signal(Signal::INT);
-    assert!(with_timeout(demo.exited()).await.success());
+    assert!(demo.exited().await.success());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,58 +3,35 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::Output;
 
-use bytes::Bytes;
-use http_body_util::{BodyExt, Full};
-use hyper_util::rt::TokioExecutor;
 use ledger::protocol::Protocol;
-use seams::process::ChildProcess;
 use serde_json::{Value, json};
 
-use super::basics::{run, stderr_text, stdout_text};
-use super::support::{TestCluster, commit_sample_transaction, eventually, with_timeout};
+use super::basics::{run, seriatim, stderr_text, stdout_text};
+use super::support::{TestCluster, commit_sample_transaction, eventually};
+use crate::fixtures::desk::DeskProcess;
 
 const PRUNED_WARNING: &str = "the ledger has pruned references from before ";
 const PAYMENTS_CSV: &str =
     "action,reference,party,counterparty,deliver\npay,P,alice,bob,10.00 USD\npay,N,alice,bob,1.00 USD\n";
 
-/// A running desk that uses the keys and address book in the parent of its data directory.
-struct RunningDesk {
-    _child: ChildProcess,
-    http: String,
-    token: String,
+/// Starts a desk that uses the keys and address book in the parent of its data directory.
+async fn start_desk(cluster: &TestCluster, directory: PathBuf) -> DeskProcess {
+    let (mut command, shared) = (seriatim(&["desk"]), directory.parent().unwrap());
+    command.arg("--keys").arg(shared.join("keys")).arg("--address-book").arg(shared.join("book.toml"));
+    let endpoint = cluster.address(1).as_str().to_owned();
+    let start = move || DeskProcess::start_with_command(&mut command, &endpoint, &directory);
+    tokio::task::spawn_blocking(start).await.unwrap()
 }
 
-impl RunningDesk {
-    async fn start(cluster: &TestCluster, directory: PathBuf) -> Self {
-        let (mut command, shared) = (Command::new(env!("CARGO_BIN_EXE_seriatim")), directory.parent().unwrap());
-        command.args(["desk", "--attached", "--ready-json", "--http-listen", "127.0.0.1:0"]);
-        command.args(["--endpoints", cluster.address(1).as_str()]).arg("--data-dir").arg(&directory);
-        command.arg("--keys").arg(shared.join("keys")).arg("--address-book").arg(shared.join("book.toml"));
-        let announced = tokio::task::spawn_blocking(move || ChildProcess::announced(&mut command));
-        let (child, line) = announced.await.unwrap().unwrap();
-        let http = serde_json::from_str::<Value>(&line).unwrap()["http"].as_str().unwrap().to_owned();
-        Self { _child: child, http, token: fs::read_to_string(directory.join("admin.token")).unwrap() }
-    }
-
-    async fn request_text(&self, path: &str, body: Option<String>) -> String {
-        let request = hyper::Request::builder()
-            .method(if body.is_some() { "POST" } else { "GET" })
-            .uri(format!("http://{}/v1/{path}", self.http))
-            .header("authorization", format!("Bearer {}", self.token.trim()))
-            .body(Full::new(Bytes::from(body.unwrap_or_default())));
-        let client = hyper_util::client::legacy::Client::builder(TokioExecutor::new()).build_http();
-        let response = with_timeout(client.request(request.unwrap())).await.unwrap();
-        String::from_utf8(response.into_body().collect().await.unwrap().to_bytes().to_vec()).unwrap()
-    }
-
+impl DeskProcess {
     async fn get(&self, path: &str) -> Value {
-        serde_json::from_str(&self.request_text(path, None).await).unwrap()
+        serde_json::from_str(&self.request(path, None).text().await).unwrap()
     }
 
     async fn post(&self, path: &str, body: &Value) -> Value {
-        serde_json::from_str(&self.request_text(path, Some(body.to_string())).await).unwrap()
+        serde_json::from_str(&self.request(path, Some(body.to_string())).text().await).unwrap()
     }
 
     async fn settle(&self, instruction: &Value) -> Value {
@@ -88,10 +65,10 @@ async fn wallet(cluster: &TestCluster, directory: &Path, command: &[&str]) -> Ou
 }
 
 /// A desk at which Alice has dollars and Bob has bonds, on a ledger that keeps little history.
-async fn first_desk(cluster: &TestCluster, directory: &Path, protocol: Protocol) -> RunningDesk {
+async fn first_desk(cluster: &TestCluster, directory: &Path, protocol: Protocol) -> DeskProcess {
     eventually(|| async { (cluster.node(1).replica().state().protocol() == protocol).then_some(()) }).await;
     assert!(admin(cluster, &["keep-history", "10s"]).await.status.success());
-    let desk = RunningDesk::start(cluster, directory.join("first")).await;
+    let desk = start_desk(cluster, directory.join("first")).await;
     for (party, symbol) in [("alice", "USD"), ("bob", "BOND")] {
         desk.post("parties", &json!({ "name": party })).await;
         desk.post("assets", &json!({ "issuer": party, "symbol": symbol, "name": symbol, "decimals": 2 })).await;
@@ -123,7 +100,7 @@ async fn a_desk_with_an_empty_journal_recognises_references_of_pruned_batches_an
         first.settle(&instruction(action, reference)).await;
     }
     prune(&cluster).await;
-    let second = RunningDesk::start(&cluster, directory.path().join("second")).await;
+    let second = start_desk(&cluster, directory.path().join("second")).await;
     let balances = async || [second.get("parties/alice/balances").await, second.get("parties/bob/balances").await];
     let before = balances().await;
     let facts = |reply: Value| ["status", "legs", "terms", "transaction", "warnings"].map(|it| reply[it].clone());
@@ -144,9 +121,9 @@ async fn a_desk_with_an_empty_journal_recognises_references_of_pruned_batches_an
     let trades = "reference,side,counterparty,quantity,security,amount,currency\nT,buy,bob,1.00,BOND,10.00,USD\n";
     let repeated = PAYMENTS_CSV.rsplit_once("pay,N").unwrap().0;
     for file in [repeated, trades] {
-        let dry_run = second.request_text("files?party=alice&dry_run=true", Some(file.to_owned())).await;
+        let dry_run = second.request("files?party=alice&dry_run=true", Some(file.to_owned())).text().await;
         assert!(dry_run.contains("already settled"), "{dry_run}");
-        let reply = second.request_text("files?party=alice", Some(file.to_owned())).await;
+        let reply = second.request("files?party=alice", Some(file.to_owned())).text().await;
         assert!(reply.contains(",settled,") && !reply.contains("pruned"), "{reply}");
     }
     let again = wallet(&cluster, directory.path(), &["transfer", "bob", "10.00", "USD", "--reference", "P"]).await;
@@ -174,7 +151,7 @@ async fn only_clients_without_a_local_record_warn_about_pruned_references() {
     let first = first_desk(&cluster, directory.path(), Protocol::REGISTRY).await;
     first.settle(&instruction("pay", "P")).await;
     prune(&cluster).await;
-    let second = RunningDesk::start(&cluster, directory.path().join("second")).await;
+    let second = start_desk(&cluster, directory.path().join("second")).await;
     for (desk, reference, warns) in [(&first, "F", false), (&second, "S", true)] {
         let (payment, path) = (instruction("pay", reference), format!("settlements/{reference}"));
         let file =
@@ -185,8 +162,8 @@ async fn only_clients_without_a_local_record_warn_about_pruned_references() {
             (desk.post("prepare", &payment).await["warnings"].to_string(), 1),
             (desk.settle(&payment).await["warnings"].to_string(), 1),
             (desk.get(&path).await["warnings"].to_string(), 1),
-            (desk.request_text("files?dry_run=true", Some(file.clone())).await, 2),
-            (desk.request_text("files", Some(file)).await, 2),
+            (desk.request("files?dry_run=true", Some(file.clone())).text().await, 2),
+            (desk.request("files", Some(file)).text().await, 2),
         ];
         for (reply, count) in replies {
             assert_eq!(reply.matches(PRUNED_WARNING).count(), if warns { count } else { 0 }, "{reply}");
@@ -214,13 +191,13 @@ async fn a_desk_with_an_empty_journal_recognises_pruned_iso_messages_by_their_re
     let seller = &sample[sample.find("<Document").unwrap()..sample.find("</Document>").unwrap() + "</Document>".len()];
     let sold = |instruction: &str, trade: &str| seller.replace("BOB-1", instruction).replace("S-5001", trade);
     let file = sample.replace("FREE</Pmt>", "FREE</Pmt><CmonId>S-5002</CmonId>") + &sold("BOB-3", "S-5003");
-    let counts = async |desk: &RunningDesk, file: String| {
-        let reply = desk.request_text("files", Some(file)).await;
+    let counts = async |desk: &DeskProcess, file: String| {
+        let reply = desk.request("files", Some(file)).text().await;
         ["<SctiesSttlmTxConf>", ">CMIS<", ">REFE<"].map(|part| reply.matches(part).count())
     };
     assert_eq!(counts(&first, file.clone()).await, [3, 1, 0]);
     prune(&cluster).await;
-    let second = RunningDesk::start(&cluster, directory.path().join("second")).await;
+    let second = start_desk(&cluster, directory.path().join("second")).await;
     let before = second.get("parties/bob/balances").await;
     assert_eq!(counts(&second, file.replace("S-500", "S-600")).await, [1, 0, 3]);
     assert_eq!(counts(&second, file.clone()).await, [3, 1, 0]);

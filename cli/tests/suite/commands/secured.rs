@@ -4,42 +4,13 @@ use std::path::{Path, PathBuf};
 
 use client::{Account, Client, Key, Outcome, TlsFiles, TlsIdentity, TlsOwnFiles};
 use ledger::{Leg, Quantity, Terms};
-use seams::process::{ChildProcess, Signal};
 use serde_json::Value;
-use test_cluster::cluster::LONG_ELECTION_TIMEOUT;
 use test_cluster::proxy::TcpProxy;
 
 use super::basics::{run, seriatim};
 use super::support::{eventually, with_timeout};
 use super::support_bundle::unpack_bundle;
-
-/// A child process that prints its addresses as a line of JSON. The process is killed on drop.
-pub(crate) struct AnnouncedProcess {
-    child: ChildProcess,
-    pub(crate) announcement: Value,
-}
-
-impl AnnouncedProcess {
-    pub(crate) fn spawn(arguments: &[&str]) -> Self {
-        let (child, line) = ChildProcess::announced(&mut seriatim(arguments)).unwrap();
-        Self { child, announcement: serde_json::from_str(&line).unwrap() }
-    }
-
-    /// Starts `seriatim dev` with long election timeouts.
-    pub(crate) async fn dev(arguments: &[&str]) -> Self {
-        let mut command = seriatim(&["dev", "--json"]);
-        command.args(arguments).envs([LONG_ELECTION_TIMEOUT]);
-        let starting = tokio::task::spawn_blocking(move || ChildProcess::announced(&mut command).unwrap());
-        let (child, line) = with_timeout(starting).await.unwrap();
-        Self { child, announcement: serde_json::from_str(&line).unwrap() }
-    }
-
-    /// Sends Ctrl-C. Returns whether the process exited successfully.
-    pub(crate) fn interrupt(self) -> bool {
-        self.child.signal(Signal::INT);
-        self.child.wait().unwrap().success()
-    }
-}
+use crate::fixtures::process::{TestProcess, start_dev};
 
 fn strings(value: &Value) -> Vec<String> {
     value.as_array().unwrap().iter().map(|each| each.as_str().unwrap().to_owned()).collect()
@@ -125,7 +96,7 @@ async fn check_support_bundle(cluster: &Value, certificates: &Path) {
 async fn dev_with_governors_accepts_a_signed_change_from_a_client_without_a_certificate() {
     let directory = tempfile::tempdir().unwrap();
     let options = ["--governors", "--tls", "--nodes", "1", "--provers", "0", "--data-dir", path_str(directory.path())];
-    let dev = AnnouncedProcess::dev(&[&options[..], &["--validators", "1"]].concat()).await;
+    let dev = start_dev(&[&options[..], &["--validators", "1"]].concat()).await;
     let (endpoint, certificates) = (&strings(&dev.announcement["endpoints"])[0], directory.path().join("tls"));
     let (authority, file) = (certificates.join("ca.crt"), directory.path().join("change.txt"));
     let run_without_certificate = async |command: &[&str]| {
@@ -162,16 +133,8 @@ async fn dev_with_governors_accepts_a_signed_change_from_a_client_without_a_cert
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dev_with_tls_settles_through_the_sdk_and_lets_only_operators_administer() {
     let directory = tempfile::tempdir().unwrap();
-    let dev = AnnouncedProcess::dev(&[
-        "--tls",
-        "--nodes",
-        "3",
-        "--validators",
-        "1",
-        "--data-dir",
-        path_str(directory.path()),
-    ])
-    .await;
+    let dev =
+        start_dev(&["--tls", "--nodes", "3", "--validators", "1", "--data-dir", path_str(directory.path())]).await;
     let endpoints = strings(&dev.announcement["endpoints"]);
     let certificates = directory.path().join("tls");
 
@@ -263,7 +226,8 @@ async fn a_node_accepts_its_own_certificate_and_refuses_another_nodes() {
     );
 
     let own_certificate = node_arguments("node-1");
-    let start = move || AnnouncedProcess::spawn(&own_certificate.iter().map(String::as_str).collect::<Vec<_>>());
+    let mut command = seriatim(&own_certificate.iter().map(String::as_str).collect::<Vec<_>>());
+    let start = move || TestProcess::announced(&mut command, None).unwrap();
     let node = with_timeout(tokio::task::spawn_blocking(start)).await.unwrap();
     let endpoint = node.announcement["grpc"].as_str().unwrap().to_owned();
     let operator = tls_flags(&authority, "operator");

@@ -3,19 +3,19 @@
 use std::fs;
 use std::process::Command;
 
-use seams::process::ChildProcess;
 use serde_json::Value;
 use test_cluster::addresses::free_addresses;
 
 use super::basics::seriatim;
-use super::support::{eventually, with_timeout};
+use super::support::eventually;
+use crate::fixtures::process::TestProcess;
 
 #[tokio::test]
 async fn a_command_waits_for_a_cluster_that_is_still_forming() {
     let (directory, addresses) = (tempfile::tempdir().unwrap(), free_addresses(2));
     let spawn = |name: &str, line: String| {
         let mut command = seriatim(&line.split(' ').collect::<Vec<_>>());
-        ChildProcess::logged(command.current_dir(&directory), &directory.path().join(name)).unwrap()
+        TestProcess::spawn(command.current_dir(&directory), &directory.path().join(name), None)
     };
     let node = |id: usize| {
         let (members, listen) = (format!("1={},2={}", addresses[0], addresses[1]), addresses[id - 1]);
@@ -34,7 +34,7 @@ async fn a_command_waits_for_a_cluster_that_is_still_forming() {
     }
     let _second = node(2);
     for (log, mut command) in commands {
-        assert!(with_timeout(command.exited()).await.success(), "{}", output(log));
+        assert!(command.exited().await.success(), "{}", output(log));
     }
     assert_eq!(output("members").matches(r#""key": ""#).count(), 2, "{}", output("members"));
 }

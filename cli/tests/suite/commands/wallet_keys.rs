@@ -12,8 +12,8 @@ use tokio::task::block_in_place;
 
 use super::basics::{stderr_text, stdout_text};
 use super::interrupts::relay_until;
-use super::secured::AnnouncedProcess;
 use super::support::{CLUSTER, TestCluster, with_timeout};
+use crate::fixtures::process::start_dev;
 
 /// Shell functions for the test scripts. `w NAME` runs the wallet with NAME.key. `sign FILE NAME...` signs offline,
 /// which is forced by naming a missing CA file.
@@ -320,8 +320,7 @@ async fn a_rotation_revokes_the_old_key_on_a_private_ledger_but_not_on_other_led
     let data = tempfile::tempdir().unwrap();
     let path = data.path().to_str().unwrap();
     let flags = ["--private", "--nodes=1", "--validators=0", "--provers=0", "--data-dir", path];
-    let (private, old) =
-        tokio::join!(AnnouncedProcess::dev(&flags), TestCluster::start_with_protocol(1, Protocol::NOTES));
+    let (private, old) = tokio::join!(start_dev(&flags), TestCluster::start_with_protocol(1, Protocol::NOTES));
     let mut shell = WalletShell::for_endpoint(private.announcement["endpoints"][0].as_str().unwrap());
     shell.variables.push(("SERIATIM_TLS_CA", format!("{path}/tls/ca.crt")));
     shell.assert_script(CREATE_PARTIES_SCRIPT);

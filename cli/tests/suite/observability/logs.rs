@@ -33,13 +33,11 @@ fn every_line_of_a_log_in_json_is_an_object_with_time_level_and_message() {
 /// Finds the process with its data below this directory that serves HTTP at this address. Another network namespace may have the
 /// same address.
 fn process_at(http: &str, directory: &str) -> Pid {
-    let serves = |pid: &i32| {
-        let command = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        let mut arguments = command.split(|byte| *byte == 0);
-        arguments.clone().any(|it| it == http.as_bytes()) && arguments.any(|it| it.starts_with(directory.as_bytes()))
-    };
-    let all = fs::read_dir("/proc").unwrap().filter_map(|entry| entry.unwrap().file_name().to_str()?.parse().ok());
-    Pid::from_raw(all.into_iter().find(serves).unwrap()).unwrap()
+    let process = procfs::process::all_processes().unwrap().flatten().find(|process| {
+        let arguments = process.cmdline().unwrap_or_default();
+        arguments.iter().any(|it| it == http) && arguments.iter().any(|it| it.starts_with(directory))
+    });
+    Pid::from_raw(process.unwrap().pid).unwrap()
 }
 
 #[test]

@@ -2,17 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io::{self, BufRead, BufReader};
-use std::process::{Child, Command, Stdio};
-use std::thread::{self, sleep};
+use std::process::Command;
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::cluster::{DevCluster, get_with_status};
+use super::cluster::{DevCluster, wait_until};
 use super::golden::repository_root;
 use super::queries::{Query, alert_queries, dashboards, queries, selectors, substitute_variables};
+use crate::fixtures::http::get_with_status;
+use crate::fixtures::process::TestProcess;
 
 /// How long to wait for every query to have a value. Rates need two scrapes, and a prover must have checked some
 /// batches.
@@ -24,17 +25,9 @@ const ALERTS: &str = "deploy/observability/alerts.yml";
 
 /// A Prometheus process on loopback with a temporary data directory. Dropping it kills the process.
 struct Prometheus {
-    child: Child,
+    _process: TestProcess,
     address: String,
     _directory: TempDir,
-}
-
-impl Drop for Prometheus {
-    fn drop(&mut self) {
-        // The process may have exited already.
-        drop(self.child.kill());
-        drop(self.child.wait());
-    }
 }
 
 impl Prometheus {
@@ -43,17 +36,18 @@ impl Prometheus {
         let config = directory.path().join("prometheus.yml");
         // YAML is a superset of JSON
         fs::write(&config, scrape_config(cluster).to_string()).unwrap();
-        let mut child = Command::new("prometheus")
+        let mut command = Command::new("prometheus");
+        command
             .arg(format!("--config.file={}", config.display()))
             .arg(format!("--storage.tsdb.path={}", directory.path().join("data").display()))
-            .args(["--web.listen-address=127.0.0.1:0", "--log.format=json"])
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let mut log = BufReader::new(child.stderr.take().unwrap());
-        let address = read_listen_address(&mut log);
-        thread::spawn(move || io::copy(&mut log, &mut io::sink()));
-        let prometheus = Self { child, address, _directory: directory };
+            .args(["--web.listen-address=127.0.0.1:0", "--log.format=json"]);
+        let mut process = TestProcess::spawn(&mut command, &directory.path().join("log"), None);
+        wait_until("Prometheus listens", || {
+            assert!(process.try_exit().is_none(), "Prometheus exited:\n{}", process.log());
+            listen_address(&process.log()).is_some()
+        });
+        let address = listen_address(&process.log()).unwrap();
+        let prometheus = Self { _process: process, address, _directory: directory };
         wait_until_empty(|| {
             let (status, printed) = get_with_status(&prometheus.address, "/-/ready").unwrap();
             (status != 200).then_some(printed).into_iter().collect()
@@ -100,18 +94,9 @@ fn scrape_config(cluster: &DevCluster) -> Value {
 }
 
 /// Reads the listening address from Prometheus's log.
-fn read_listen_address(log: &mut impl BufRead) -> String {
-    let mut log_text = String::new();
-    loop {
-        let mut line = String::new();
-        assert!(log.read_line(&mut line).unwrap() > 0, "Prometheus exited:\n{log_text}");
-        if let Ok(entry) = serde_json::from_str::<Value>(&line)
-            && entry["msg"] == "Listening on"
-        {
-            return entry["address"].as_str().unwrap().to_owned();
-        }
-        log_text.push_str(&line);
-    }
+fn listen_address(log: &str) -> Option<String> {
+    let mut entries = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+    Some(entries.find(|entry| entry["msg"] == "Listening on")?["address"].as_str().unwrap().to_owned())
 }
 
 /// Whether a query is allowed to return no result. Such queries show only rejections that occurred, and there may be
@@ -177,7 +162,7 @@ fn a_prometheus_evaluates_every_query_on_a_running_cluster() {
     let mut pending: Vec<Query> = all.iter().filter(|query| !may_be_empty(query)).cloned().collect();
     wait_until_empty(|| {
         // the desk's latency needs requests between two scrapes
-        get_with_status(&cluster.addresses_of("desks")[0], "/v1/parties");
+        drop(get_with_status(&cluster.addresses_of("desks")[0], "/v1/parties"));
         pending = queries_without_result(&prometheus, &pending);
         pending.clone()
     });

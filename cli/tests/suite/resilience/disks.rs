@@ -11,7 +11,8 @@ use ledger::Head;
 use tempfile::TempDir;
 
 use super::clients::{commit_sample_transaction, eventually, issue, key, with_timeout};
-use super::process::{NodeExit, NodeProcess};
+use super::process::NodeProcess;
+use crate::fixtures::process::ProcessExit;
 
 /// The exit code of `seriatim node` after a fatal error.
 const EXIT_FATAL: i32 = 70;
@@ -76,7 +77,7 @@ async fn a_node_with_a_full_disk_exits_with_advice_and_loses_nothing() {
     // Large transactions fill the disk quickly. On a busy machine, one may miss its deadline before the disk is full.
     let mut failures = 0;
     for quantity in 1.. {
-        if node.try_exit().is_some() || failures == 30 {
+        if node.process.try_exit().is_some() || failures == 30 {
             break;
         }
         let Ok(mut builder) = client.begin().await else {
@@ -95,7 +96,7 @@ async fn a_node_with_a_full_disk_exits_with_advice_and_loses_nothing() {
         }
     }
     let exit = eventually(|| {
-        let exit = node.try_exit();
+        let exit = node.process.try_exit();
         async { exit }
     })
     .await;
@@ -104,7 +105,7 @@ async fn a_node_with_a_full_disk_exits_with_advice_and_loses_nothing() {
 
     // if the full disk keeps the node from starting, it must name the reason
     let again = NodeProcess::spawn(&data, 1, "test", "127.0.0.1:0");
-    if let Err(NodeExit { status, errors }) = &again {
+    if let Err(ProcessExit { status, errors }) = &again {
         assert!(status.code().is_some() && errors.to_lowercase().contains("no space left"), "{errors}");
     }
     drop(again);
@@ -169,7 +170,7 @@ enum CorruptionReaction {
 async fn reaction_to_corruption(data: &Path, head: &Head, committed: &[SignedTransaction]) -> CorruptionReaction {
     let mut node = match NodeProcess::start(data, 1) {
         Ok(node) => node,
-        Err(NodeExit { status, errors }) => {
+        Err(ProcessExit { status, errors }) => {
             assert!(matches!(status.code(), Some(1 | EXIT_FATAL)), "{status}: {errors}");
             let advised = ["data directory", "needs a new node", "Start the version", "Restore the original key file"];
             assert!(advised.iter().any(|advice| errors.contains(advice)), "{errors}");
@@ -199,7 +200,7 @@ async fn reaction_to_corruption(data: &Path, head: &Head, committed: &[SignedTra
             }
         }
     }
-    if let Some(NodeExit { status, errors }) = node.try_exit() {
+    if let Some(ProcessExit { status, errors }) = node.process.try_exit() {
         assert_eq!(status.code(), Some(EXIT_FATAL), "{errors}");
         refused = true;
     }

@@ -1,8 +1,6 @@
 //! Readiness, streams and backups when a disk, the quorum or a consumer fails.
 
 use std::fs;
-use std::io::{BufRead, BufReader};
-use std::net::TcpStream;
 use std::process::Command;
 
 use client::Client;
@@ -15,14 +13,16 @@ use test_cluster::clients::connect;
 use super::clients::{commit_sample_transaction, eventually, issue, key, with_timeout};
 use super::disks::SmallDisk;
 use super::site::{Server, TestSite};
+use crate::fixtures::http::{Response, body_lines};
 
 fn client(address: &str) -> Client {
     connect([address])
 }
 
-fn assert_ends_with_problem((status, events): (u16, BufReader<TcpStream>)) {
+fn assert_ends_with_problem(events: Response) {
+    let status = events.status();
     // The line limit stops the test from reading a stream of keep-alives for ever.
-    let lines: Vec<String> = events.lines().take(40).map(Result::unwrap).collect();
+    let lines: Vec<String> = body_lines(events).take(40).collect();
     assert!(status == 200 && lines.len() < 40 && lines.iter().any(|line| line == "event: problem"), "{lines:?}");
 }
 
@@ -80,7 +80,7 @@ async fn a_leader_whose_followers_cannot_store_entries_is_not_ready() {
     assert_ends_with_problem(updates);
     for (position, node) in nodes.iter().enumerate() {
         let cause = if position == leader { "waiting for a majority" } else { "waiting for the log's disk" };
-        eventually(|| async { node.log().contains(cause).then_some(()) }).await;
+        eventually(|| async { node.process.log().contains(cause).then_some(()) }).await;
     }
     switches.iter().for_each(|switch| fs::remove_file(switch).unwrap());
     let _recovered = nodes.map(Server::ready);
@@ -107,7 +107,7 @@ async fn without_a_quorum_streams_end_and_backups_warn_or_wait() {
     ];
     let events = client.events(0, &[]).await.unwrap();
 
-    other.child.signal(Signal::STOP);
+    other.process.signal(Signal::STOP);
     let mut backup = site.spawn(&format!("backups run --once repository --endpoint {address}"));
     assert!(warns("stale"));
     streams.into_iter().for_each(assert_ends_with_problem);
@@ -115,13 +115,13 @@ async fn without_a_quorum_streams_end_and_backups_warn_or_wait() {
         with_timeout(events.collect::<Vec<_>>()).await.pop().unwrap().unwrap_err().kind,
         ProblemKind::NoLeader
     );
-    assert_eq!(node.send("GET /v1/updates", "", "").0, 503);
+    assert_eq!(node.send("GET /v1/updates", "", "").status(), 503);
     assert!(client.evidence(batch).await.unwrap().next().await.unwrap().is_ok(), "stored batches stay readable");
     desk.wait_until_not_ready("ledger_unreachable").await;
-    eventually(|| async { backup.log().find("retrying") }).await;
+    eventually(|| async { backup.process.log().find("retrying") }).await;
 
-    other.child.signal(Signal::CONT);
-    assert!(with_timeout(backup.child.exited()).await.success(), "{}", backup.log());
+    other.process.signal(Signal::CONT);
+    assert!(backup.process.exited().await.success(), "{}", backup.process.log());
     desk.ready();
 }
 
@@ -147,7 +147,8 @@ async fn subscribers_leave_capacity_for_calls_and_probes() {
     let site = TestSite::new();
     // 64 connections per server, 32 per address, and 24 of those for subscribers
     let ([node], addresses) = site.cluster("ulimit -n 256");
-    let accepted: Vec<_> = (0..40).map(|_| node.send("GET /v1/updates", "", "")).filter(|it| it.0 == 200).collect();
+    let accepted: Vec<_> =
+        (0..40).map(|_| node.send("GET /v1/updates", "", "")).filter(|it| it.status() == 200).collect();
     assert_eq!(accepted.len(), 24);
     let mut streams = Vec::new();
     let refusal = loop {

@@ -69,7 +69,7 @@ async fn followers_replace_their_leader_and_exit_while_lookups_hang() {
     let mut nodes = Vec::from(cluster.start(""));
     let leader = eventually(|| async { nodes.iter().position(|node| status(node)["role"] == "leader") }).await;
     fs::write(cluster.site.path("silent"), "").unwrap();
-    nodes.remove(leader).child.signal(Signal::KILL);
+    nodes.remove(leader).process.signal(Signal::KILL);
     commit_sample_transaction(&cluster.client()).await;
     for node in nodes {
         let lookup = format!("lookup of node-{}.test", leader + 1);

@@ -215,7 +215,7 @@ async fn hostile_clients_neither_stop_an_honest_one_nor_fill_the_memory() {
         eprintln!("{phase}: median latency {:?}, {ratio:.1} times as long as alone; {mebibytes} MiB", measured.latency);
         assert!(measured.resident_bytes < RESIDENT_BYTES_MAX, "{phase}");
     }
-    assert!(node.try_exit().is_none());
+    assert!(node.process.try_exit().is_none());
     node.stop();
 }
 

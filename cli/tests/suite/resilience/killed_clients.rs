@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::env;
-use std::fs::{self, File};
+use std::fs::File;
 use std::future::ready;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
@@ -14,12 +14,12 @@ use client::strategy::{Outbox, Request, Strategy, StrategyOptions, open};
 use client::{Client, Consistency};
 use futures::future::join_all;
 use ledger::{AssetType, Contract, Leg, Quantity, Terms};
-use seams::process::ChildProcess;
 use test_cluster::clients::connect;
 use tokio::time::sleep;
 
 use super::clients::{asset, commit, eventually, key, with_timeout};
 use super::process::NodeProcess;
+use crate::fixtures::process::TestProcess;
 
 /// The environment variable that makes a test process act as the trader, and passes the node's address and the
 /// strategy. The trader stores its files in its working directory.
@@ -131,10 +131,9 @@ async fn a_killed_trader_recovers_the_outcome_of_every_pending_settlement() {
             .args(["a_killed_trader_recovers", "--nocapture"])
             .env(TRADER_VARIABLE, format!("{} {strategy}", node.grpc))
             .current_dir(directory.path());
-        let mut trader = ChildProcess::logged(&mut command, &file(&format!("{run}.log"))).unwrap();
+        let mut trader = TestProcess::spawn(&mut command, &file(&format!("{run}.log")), None);
         eventually(|| {
-            let exit_status = trader.exit_status();
-            assert!(exit_status.is_none(), "{strategy}: {}", fs::read_to_string(file(&format!("{run}.log"))).unwrap());
+            assert!(trader.try_exit().is_none(), "{strategy}: {}", trader.log());
             ready((lines(&file(ACKNOWLEDGED_FILE)).len() >= before + SETTLED_MIN).then_some(()))
         })
         .await;

@@ -1,47 +1,20 @@
 //! A desk that is killed in the middle of a stream of payments, again and again.
 
 use std::collections::BTreeMap;
-use std::path::Path;
-use std::process::Command;
 
-use bytes::Bytes;
 use futures::StreamExt;
-use http_body_util::{BodyExt, Full};
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use hyper_util::rt::TokioExecutor;
 use ledger::EventKind;
-use seams::process::ChildProcess;
 use serde_json::{Value, json};
 
 use super::clients::with_timeout;
 use super::process::NodeProcess;
-
-/// A running desk process, which is killed with SIGKILL on drop.
-pub(super) struct DeskProcess {
-    _child: ChildProcess,
-    pub(super) http: String,
-    pub(super) token: String,
-}
+use crate::fixtures::desk::DeskProcess;
 
 impl DeskProcess {
-    pub(super) fn start(node: &NodeProcess, directory: &Path) -> Self {
-        Self::start_with_command(Command::new(env!("CARGO_BIN_EXE_seriatim")), node, directory)
-    }
-
-    /// Starts a desk with `command`, which names the binary and sets its environment.
-    pub(super) fn start_with_command(mut command: Command, node: &NodeProcess, directory: &Path) -> Self {
-        command.args(["desk", "--attached", "--ready-json", "--http-listen", "127.0.0.1:0", "--endpoints", &node.grpc]);
-        let (child, line) = ChildProcess::announced(command.arg("--data-dir").arg(directory)).unwrap();
-        let http = serde_json::from_str::<Value>(&line).unwrap()["http"].as_str().unwrap().to_owned();
-        Self { _child: child, http, token: std::fs::read_to_string(directory.join("admin.token")).unwrap() }
-    }
-
-    async fn post(&self, path: &str, content_type: &str, body: String) -> Incoming {
-        let request = hyper::Request::post(format!("http://{}/v1/{path}", self.http))
-            .header("authorization", format!("Bearer {}", self.token.trim()))
-            .header("content-type", content_type);
-        let client = hyper_util::client::legacy::Client::builder(TokioExecutor::new()).build_http();
-        let response = with_timeout(client.request(request.body(Full::new(Bytes::from(body))).unwrap())).await.unwrap();
+    async fn post_streaming(&self, path: &str, content_type: &str, body: String) -> Incoming {
+        let response = self.request(path, Some(body)).header("content-type", content_type).send().await.unwrap();
         assert_eq!(response.status(), 200);
         response.into_body()
     }
@@ -53,7 +26,7 @@ impl DeskProcess {
             json!({ "action": "pay", "reference": reference, "party": "alice", "counterparty": "bob", "deliver": "1 USD@alice" })
         };
         let lines = (0..payments).map(|number| format!("{}\n", line(number))).collect();
-        let mut body = self.post("settlements", "application/x-ndjson", lines).await;
+        let mut body = self.post_streaming("settlements", "application/x-ndjson", lines).await;
         let (mut unread, mut responses) = (Vec::new(), Vec::new());
         while responses.len() < count {
             unread.extend(with_timeout(body.frame()).await.unwrap().unwrap().into_data().unwrap());
@@ -85,18 +58,18 @@ async fn each_reference_is_settled_exactly_once_however_often_the_desk_is_killed
 async fn assert_settled_once(payments: usize, killed_at: &[usize]) {
     let directory = tempfile::tempdir().unwrap();
     let (node, data) = (NodeProcess::start(&directory.path().join("node"), 1).unwrap(), directory.path().join("desk"));
-    let mut desk = DeskProcess::start(&node, &data);
+    let mut desk = DeskProcess::start(&node.grpc, &data);
     let issue = json!({ "action": "issue", "reference": "funds", "party": "alice", "deliver": "1000000 USD@alice" });
     for (path, body) in
         [("parties", json!({ "name": "alice" })), ("parties", json!({ "name": "bob" })), ("settlements", issue)]
     {
-        drop(desk.post(path, "application/json", body.to_string()).await);
+        drop(desk.post_streaming(path, "application/json", body.to_string()).await);
     }
     let mut acknowledged = Vec::new();
     for count in killed_at.iter().copied() {
         acknowledged.extend(desk.pay(payments, count).await);
         drop(desk);
-        desk = DeskProcess::start(&node, &data);
+        desk = DeskProcess::start(&node.grpc, &data);
     }
     acknowledged.extend(desk.pay(payments, payments).await);
 

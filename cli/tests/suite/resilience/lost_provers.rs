@@ -95,7 +95,7 @@ async fn a_prover_that_fell_behind_pruning_or_lost_its_disk_resumes_from_a_peer(
     let ledger = PruningLedger::start();
     let [main_key, spare_key] = ["main", "spare"].map(|name| ledger.register(name));
     let main = ledger.spawn_prover("main", "--peers '' --archive '' --archive-key-file '' --archive-env ''");
-    let peers = format!("--peers {},{}", free_addresses(1)[0], main.http);
+    let peers = format!("--peers {},{}", free_addresses(1)[0], main.process.http());
     let spare = ledger.spawn_prover("spare", &peers);
     ledger.wait_until_attesting(spare_key).await;
     spare.stop().await;
@@ -107,10 +107,10 @@ async fn a_prover_that_fell_behind_pruning_or_lost_its_disk_resumes_from_a_peer(
 
     drop(main);
     fs::remove_dir_all(ledger.site.path("main")).unwrap();
-    let main = ledger.spawn_prover("main", &format!("--peers {}", spare.http));
+    let main = ledger.spawn_prover("main", &format!("--peers {}", spare.process.http()));
     ledger.wait_until_attesting(main_key).await;
     ledger.wait_for_doctor_verdict("attestation", "passed", "").await;
-    for log in [spare.log(), main.log()] {
+    for log in [spare.process.log(), main.process.log()] {
         assert!(log.contains("another prover's checkpoint"), "{log}");
     }
 }

@@ -4,7 +4,6 @@ use std::fs;
 
 use service::lost_state::INVENTORY_FILE;
 
-use super::clients::with_timeout;
 use super::site::TestSite;
 
 /// Asserts that the process refuses to start. Runs it twice, because a refusal must not create a replacement for the
@@ -12,8 +11,8 @@ use super::site::TestSite;
 async fn assert_refused(site: &TestSite, command: &str, file: &str, name: &str) {
     for _ in 0..2 {
         let mut refused = site.spawn(command);
-        assert_eq!(with_timeout(refused.child.exited()).await.code(), Some(1));
-        let (log, file) = (refused.log(), file.rsplit('/').next().unwrap());
+        assert_eq!(refused.process.exited().await.code(), Some(1));
+        let (log, file) = (refused.process.log(), file.rsplit('/').next().unwrap());
         assert!(log.contains(file) && log.contains(&format!("`--accept-lost {name}`")), "{log}");
     }
 }
@@ -60,7 +59,7 @@ async fn a_desk_refuses_to_start_without_state_that_it_cannot_rebuild() {
         ("POST /v1/parties", r#"{"name": "bob"}"#),
         ("POST /v1/tokens", r#"{"name": "reader", "rights": ["see"]}"#),
     ] {
-        assert_eq!(desk.send(request, &site.token(), body).0 / 100, 2);
+        assert!(desk.send(request, &site.token(), body).status().is_success());
     }
     desk.stop().await;
     let path = |file: &str| site.path("data/desk").join(file);

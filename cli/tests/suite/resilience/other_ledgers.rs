@@ -1,23 +1,21 @@
 //! Tests of commands, desks and provers whose endpoints point to two different ledgers, or to a ledger that is
 //! recreated while they run.
 
-use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
 
 use client::{Addressee, Consistency, LedgerMismatch, Problem};
-use http_body_util::{BodyExt, Empty};
-use hyper_util::rt::TokioExecutor;
 use ledger::ClusterId;
 use proto::wire;
 use proto::wire::admin_client::AdminClient;
-use seams::process::ChildProcess;
 use test_cluster::addresses::free_addresses;
 use test_cluster::clients::connect;
 use test_cluster::provers;
 
 use super::clients::{commit_sample_transaction, eventually, key, with_timeout};
 use super::process::NodeProcess;
+use crate::fixtures::http::Request;
+use crate::fixtures::process::TestProcess;
 
 const ANY_LOCAL_PORT: &str = "127.0.0.1:0";
 
@@ -43,9 +41,7 @@ async fn status(node: &NodeProcess, addressee: Option<Addressee>) -> Result<wire
 }
 
 async fn metrics(node: &NodeProcess) -> String {
-    let client = hyper_util::client::legacy::Client::builder(TokioExecutor::new()).build_http::<Empty<bytes::Bytes>>();
-    let response = client.get(format!("http://{}/metrics", node.http).parse().unwrap()).await.unwrap();
-    String::from_utf8(response.into_body().collect().await.unwrap().to_bytes().into()).unwrap()
+    Request::new(&node.http, "GET /metrics").text().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -70,7 +66,7 @@ async fn a_node_refuses_calls_for_another_ledger_and_counts_them() {
         assert_eq!(problems.map(|problem| problem.map(|it| LedgerMismatch::of(&it).unwrap())), [expected; 5]);
     }
     assert!(metrics(&node).await.contains("\nseriatim_misaddressed_calls_total 10\n"));
-    assert_eq!(node.log().matches("refused a client request for another ledger").count(), 1);
+    assert_eq!(node.process.log().matches("refused a client request for another ledger").count(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -114,15 +110,15 @@ async fn a_client_a_desk_and_a_prover_stop_when_their_ledger_has_a_new_incarnati
     provers::wait_until_attested(&client).await;
     let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
     command.args(["desk", "--attached", "--ready-json", "--http-listen", ANY_LOCAL_PORT, "--endpoints", &address]);
-    command.arg("--data-dir").arg(path("desk")).stderr(fs::File::create(path("desk.log")).unwrap());
-    let desk = seams::sync::Mutex::new(ChildProcess::announced(&mut command).unwrap().0);
+    command.arg("--data-dir").arg(path("desk"));
+    let mut desk = TestProcess::announced(&mut command, Some(&path("desk.log"))).unwrap();
 
     node.stop();
     let _second = start_ledger(&path("second"), "test", &address).await;
     let problem = client.head(Consistency::Local).await.unwrap_err();
     assert_eq!(LedgerMismatch::of(&problem), Some(LedgerMismatch::OtherIncarnation), "{problem}");
     assert!(eventually(|| async { prover.metrics().stuck_reason }).await.contains("restored from a backup"));
-    assert!(!eventually(|| async { desk.lock().exit_status() }).await.success());
-    let log = fs::read_to_string(path("desk.log")).unwrap();
+    assert!(!desk.exited().await.success());
+    let log = desk.log();
     assert!(log.contains("restored from a backup") && log.contains("--new-journal"), "{log}");
 }

@@ -1,20 +1,21 @@
 //! Clients behind a TCP load balancer, and event streams behind nginx.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::process::Command;
 use std::time::Duration;
 
 use client::{Client, Consistency, Submitter, SubmitterOptions, Watch};
 use futures::StreamExt;
-use seams::process::{ChildProcess, Signal};
+use seams::process::Signal;
 use test_cluster::addresses::free_addresses;
 use test_cluster::proxy::TcpProxy;
 
 use super::clients::{HANG_TIMEOUT, commit, commit_sample_transaction, eventually, issue, key, with_timeout};
 use super::host_names::NamedCluster;
 use super::site::TestSite;
+use crate::fixtures::http::{Request, body_lines};
+use crate::fixtures::process::TestProcess;
 
 /// Connects a client through the balancer. Pings are disabled, because a ping timeout would also close the connection
 /// to a frozen node.
@@ -62,7 +63,7 @@ async fn clients_of_a_balancer_leave_a_frozen_node() {
     let (nodes, addresses) = site.cluster::<3>("");
     let balancer = TcpProxy::start(addresses[2].parse().unwrap()).await;
     assert_clients_recover(&balancer, || {
-        nodes[2].child.signal(Signal::STOP);
+        nodes[2].process.signal(Signal::STOP);
         balancer.redirect(addresses[0].parse().unwrap());
     })
     .await;
@@ -92,7 +93,7 @@ async fn event_streams_pass_through_nginx_with_default_settings() {
     let ([node], addresses) = site.cluster("");
     let desk = site.spawn(&format!("desk --endpoints {}", addresses[0])).ready();
     let ports = free_addresses(2);
-    let servers = [(ports[0], &node.http), (ports[1], &desk.http)]
+    let servers = [(ports[0], node.process.http()), (ports[1], desk.process.http())]
         .map(|(listen, target)| format!("server {{ listen {listen}; location / {{ proxy_pass http://{target}; }} }}"));
     let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|name| format!("{name}_temp_path {name};"));
     let process = "daemon off; master_process off; pid nginx.pid; error_log stderr; events {}";
@@ -100,19 +101,18 @@ async fn event_streams_pass_through_nginx_with_default_settings() {
     fs::write(site.path("nginx.conf"), config).unwrap();
     let mut nginx = Command::new("nginx");
     nginx.args(["-c", "nginx.conf", "-p"]).arg(site.path(""));
-    let _nginx = ChildProcess::logged(&mut nginx, &site.path("nginx.log")).unwrap();
+    let _nginx = TestProcess::spawn(&mut nginx, &site.path("nginx.log"), None);
 
+    eventually(|| async { ports.iter().all(|port| TcpStream::connect(port).is_ok()).then_some(()) }).await;
     let mut streams = Vec::new();
     for (server, path) in [(0, "/v1/updates"), (0, "/v1/attestations/watch"), (1, "/v1/events"), (1, "/")] {
-        let mut stream = eventually(|| async { TcpStream::connect(ports[server]).ok() }).await;
-        stream.set_read_timeout(Some(HANG_TIMEOUT)).unwrap();
-        let token = if server == 1 { format!("Authorization: Bearer {}\r\n", site.token()) } else { String::new() };
-        write!(stream, "GET {path} HTTP/1.0\r\nAccept: text/event-stream\r\n{token}\r\n").unwrap();
-        streams.push((path, BufReader::new(stream).lines().map(Result::unwrap)));
+        let request = Request::new(&ports[server].to_string(), &format!("GET {path}"));
+        let request = if server == 1 { request.bearer(&site.token()) } else { request };
+        streams.push((path, request.header("accept", "text/event-stream").send_blocking().unwrap()));
     }
     // An idle stream sends keep-alive comments, which prevent the proxy's read timeout. They are too short to fill a buffer.
-    for (path, mut lines) in streams {
-        assert_eq!(lines.next().unwrap(), "HTTP/1.1 200 OK", "{path}");
-        assert!(lines.any(|line| line.starts_with(':') || line.starts_with("data:")), "{path}");
+    for (path, response) in streams {
+        assert_eq!(response.status(), 200, "{path}");
+        assert!(body_lines(response).any(|line| line.starts_with(':') || line.starts_with("data:")), "{path}");
     }
 }

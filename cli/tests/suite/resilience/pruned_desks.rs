@@ -4,25 +4,14 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use bytes::Bytes;
 use client::Client;
-use http_body_util::{BodyExt, Full};
-use hyper_util::rt::TokioExecutor;
 use serde_json::{Value, json};
 
-use super::clients::with_timeout;
-use super::killed_desks::DeskProcess;
 use super::process::NodeProcess;
+use crate::fixtures::desk::DeskProcess;
 
 pub(super) async fn call(desk: &DeskProcess, path: &str, body: Option<Value>) -> Value {
-    let request = hyper::Request::builder()
-        .method(if body.is_some() { "POST" } else { "GET" })
-        .uri(format!("http://{}/v1/{path}", desk.http))
-        .header("authorization", format!("Bearer {}", desk.token.trim()))
-        .body(Full::new(Bytes::from(body.map(|body| body.to_string()).unwrap_or_default())));
-    let client = hyper_util::client::legacy::Client::builder(TokioExecutor::new()).build_http();
-    let response = with_timeout(client.request(request.unwrap())).await.unwrap();
-    serde_json::from_slice(&response.into_body().collect().await.unwrap().to_bytes()).unwrap()
+    serde_json::from_str(&desk.request(path, body.map(|body| body.to_string())).text().await).unwrap()
 }
 
 pub(super) async fn post(desk: &DeskProcess, path: &str, body: Value) -> Value {
@@ -59,7 +48,7 @@ async fn desk_proposals_proofs_and_backups_survive_history_pruning() {
     let [ours, theirs, backup] = ["ours", "theirs", "backup"].map(|name| directory.path().join(name));
     let node = NodeProcess::start(&directory.path().join("node"), 1).unwrap();
     seriatim(&["admin", "keep-history", "10s", "--endpoint", &node.grpc], &[]);
-    let (alice, bob) = (DeskProcess::start(&node, &ours), DeskProcess::start(&node, &theirs));
+    let (alice, bob) = (DeskProcess::start(&node.grpc, &ours), DeskProcess::start(&node.grpc, &theirs));
     for (home_desk, other, name) in [(&alice, &bob, "alice"), (&bob, &alice, "bob")] {
         let party = post(home_desk, "parties", json!({ "name": name })).await;
         post(other, "parties", json!({ "name": name, "address": party["address"] })).await;
@@ -85,13 +74,13 @@ async fn desk_proposals_proofs_and_backups_survive_history_pruning() {
     assert_eq!(call(&bob, "settlements/withdrawn?party=alice", None).await["status"], "withdrawn");
 
     drop((alice, bob));
-    let alice = DeskProcess::start(&node, &backup);
+    let alice = DeskProcess::start(&node.grpc, &backup);
     let found = call(&alice, "settlements/early", None).await;
     assert_eq!([&found["status"], &found["position"]], [&early["status"], &early["position"]], "{found}");
     for file in ["journal.sqlite", "journal.sqlite-wal", "journal.sqlite-shm"] {
         std::fs::remove_file(theirs.join(file)).unwrap();
     }
-    let bob = DeskProcess::start(&node, &theirs);
+    let bob = DeskProcess::start(&node.grpc, &theirs);
     let open = call(&bob, "settlements?status=open", None).await;
     assert_eq!(open["settlements"][0]["reference"], "late", "{open}");
     assert_eq!(open["settlements"], call(&alice, "settlements?status=open", None).await["settlements"]);
@@ -104,7 +93,7 @@ async fn desk_proposals_proofs_and_backups_survive_history_pruning() {
     for file in ["journal.sqlite", "journal.sqlite-wal", "journal.sqlite-shm"] {
         std::fs::remove_file(theirs.join(file)).unwrap();
     }
-    let bob = DeskProcess::start(&node, &theirs);
+    let bob = DeskProcess::start(&node.grpc, &theirs);
     assert_eq!(call(&bob, "settlements", Some(swap("accept", "withdrawn", ["bob", "alice"]))).await["code"], 422);
     let reject = json!({ "action": "reject", "reference": "late", "party": "bob", "counterparty": "alice" });
     assert_eq!(call(&bob, "settlements", Some(reject)).await["code"], 213);
@@ -119,7 +108,7 @@ async fn after_a_restore_and_pruning_a_desk_resumes_only_if_its_last_event_survi
     seriatim(&["admin", "keep-history", "10s", "--endpoint", &node.grpc], &[]);
     let issue =
         |reference| json!({ "action": "issue", "reference": reference, "party": "alice", "deliver": "1 X@alice" });
-    let desk = DeskProcess::start(&node, &late);
+    let desk = DeskProcess::start(&node.grpc, &late);
     post(&desk, "parties", json!({ "name": "alice" })).await;
     let retained = post(&desk, "settlements", issue("kept")).await;
     seriatim(&["desk", "backup", "--data-dir"], &[&late, &early]);
@@ -141,7 +130,7 @@ async fn after_a_restore_and_pruning_a_desk_resumes_only_if_its_last_event_survi
     let refused = String::from_utf8(start.output().unwrap().stderr).unwrap();
     assert!(refused.contains("does not contain batch"), "{refused}");
 
-    let desk = DeskProcess::start(&node, &early);
+    let desk = DeskProcess::start(&node.grpc, &early);
     assert_eq!(call(&desk, "settlements/kept", None).await["position"], retained["position"]);
     assert_eq!(call(&desk, "settlements/undone", None).await["code"], 306);
 }

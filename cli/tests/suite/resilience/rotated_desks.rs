@@ -9,9 +9,9 @@ use client::party_file::PartyFile;
 use serde_json::{Value, json};
 
 use super::clients::with_timeout;
-use super::killed_desks::DeskProcess;
 use super::process::NodeProcess;
 use super::pruned_desks::{call, post};
+use crate::fixtures::desk::DeskProcess;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_seriatim");
 const HSM_KEY: &str = "pkcs11:token=desk;object=alice?module-path=/usr/lib/softhsm/libsofthsm2.so&pin-source=env:PIN";
@@ -42,7 +42,8 @@ async fn a_hold_survives_a_rotation_into_softhsm_on_a_fresh_second_desk() {
     let directory = tempfile::tempdir().unwrap();
     let (root, node) = (directory.path(), NodeProcess::start(&directory.path().join("node"), 1).unwrap());
     let seriatim = |arguments: &str| run(BINARY, root, arguments);
-    let start = |name: &str| DeskProcess::start_with_command(command(BINARY, root), &node, &root.join(name));
+    let start =
+        |name: &str| DeskProcess::start_with_command(command(BINARY, root).arg("desk"), &node.grpc, &root.join(name));
     fs::create_dir(root.join("tokens")).unwrap();
     fs::write(root.join("softhsm2.conf"), format!("directories.tokendir = {}/tokens\n", root.display())).unwrap();
     run("softhsm2-util", root, "--init-token --free --label desk --pin 1234 --so-pin 0000").unwrap();
@@ -99,7 +100,7 @@ async fn a_backup_has_the_spend_keys_but_no_admin_or_recovery_key() {
     let directory = tempfile::tempdir().unwrap();
     let (root, node) = (directory.path(), NodeProcess::start(&directory.path().join("node"), 1).unwrap());
     let seriatim = |arguments: &str| run(BINARY, root, arguments).unwrap();
-    let desk = DeskProcess::start(&node, &root.join("desk"));
+    let desk = DeskProcess::start(&node.grpc, &root.join("desk"));
     post(&desk, "parties", json!({ "name": "alice" })).await;
     let keys = [("spend", "drive/spend.key"), ("admin", "drive/admin.key"), ("recovery", "desk/keys/recovery.key")];
     for (role, file) in keys {
@@ -112,7 +113,7 @@ async fn a_backup_has_the_spend_keys_but_no_admin_or_recovery_key() {
     assert_eq!(keys.map(|(_, file)| copies.contains(&fs::read(root.join(file)).unwrap())), [true, false, false]);
     drop(desk);
     fs::remove_dir_all(root.join("drive")).unwrap();
-    let restored = DeskProcess::start(&node, &root.join("backup"));
+    let restored = DeskProcess::start(&node.grpc, &root.join("backup"));
     post(
         &restored,
         "settlements",

@@ -1,27 +1,23 @@
 //! Processes of any role, started from command lines in one temporary directory.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Write};
-use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::{Command, Output};
 
-use seams::process::{ChildProcess, Signal};
 use serde_json::Value;
 use tempfile::TempDir;
 use test_cluster::addresses::free_addresses;
 use test_cluster::cluster::LONG_ELECTION_TIMEOUT;
 
-use super::clients::{HANG_TIMEOUT, eventually, with_timeout};
-use crate::probes::{http_get, wait_until_ready};
+use super::clients::eventually;
+use crate::fixtures::http::{Request, Response, http_get};
+use crate::fixtures::process::TestProcess;
 
 pub(super) struct TestSite(TempDir);
 
 /// A process that serves HTTP, which is killed on drop.
 pub(super) struct Server {
-    pub(super) child: ChildProcess,
-    pub(super) http: String,
-    log: PathBuf,
+    pub(super) process: TestProcess,
 }
 
 impl TestSite {
@@ -53,7 +49,7 @@ impl TestSite {
         let http = free_addresses(1)[0].to_string();
         let log = self.path(&format!("{http}.log"));
         let mut command = self.command(setup, &format!("{arguments} --http-listen {http}"));
-        Server { child: ChildProcess::logged(&mut command, &log).unwrap(), http, log }
+        Server { process: TestProcess::spawn(&mut command, &log, Some(http)) }
     }
 
     /// Starts a cluster, and returns its ready nodes and their gRPC addresses. `setup` gets each node's id as `$id`.
@@ -75,29 +71,18 @@ impl TestSite {
 }
 
 impl Server {
-    pub(super) fn ready(mut self) -> Self {
-        assert!(wait_until_ready(&mut self.child, &self.http).is_ok(), "{}", self.log());
-        self
-    }
-
-    pub(super) fn log(&self) -> String {
-        fs::read_to_string(&self.log).unwrap()
+    pub(super) fn ready(self) -> Self {
+        Self { process: self.process.ready_blocking().unwrap() }
     }
 
     /// The body of a response with status 200.
     pub(super) fn get(&self, path: &str) -> Option<String> {
-        http_get(&self.http, path).map(|body| String::from_utf8(body).unwrap())
+        http_get(self.process.http(), path).map(|body| String::from_utf8(body).unwrap())
     }
 
-    /// Sends a request such as `GET /v1/events`. Returns the status, and the connection with the rest of the response.
-    pub(super) fn send(&self, request: &str, token: &str, body: &str) -> (u16, BufReader<TcpStream>) {
-        let (mut stream, mut line) = (TcpStream::connect(&self.http).unwrap(), String::new());
-        stream.set_read_timeout(Some(HANG_TIMEOUT)).unwrap();
-        let headers = format!("Authorization: Bearer {token}\r\nContent-Length: {}", body.len());
-        stream.write_all(format!("{request} HTTP/1.0\r\n{headers}\r\n\r\n{body}").as_bytes()).unwrap();
-        let mut response = BufReader::new(stream);
-        response.read_line(&mut line).unwrap();
-        (line.split(' ').nth(1).unwrap().parse().unwrap(), response)
+    /// Sends a request such as `GET /v1/events`.
+    pub(super) fn send(&self, request: &str, token: &str, body: &str) -> Response {
+        Request::new(self.process.http(), request).bearer(token).body(body).send_blocking().unwrap()
     }
 
     pub(super) fn has_condition(&self, name: &str) -> bool {
@@ -113,16 +98,15 @@ impl Server {
         let sample = format!("seriatim_health_condition{{condition=\"{condition}\",effect=\"not_ready\"}} 1");
         eventually(|| async {
             let is_reported = self.has_condition(condition) && self.get("/metrics")?.contains(&sample);
-            (is_reported && self.log().contains(condition) && self.get("/health/ready").is_none()).then_some(())
+            (is_reported && self.process.log().contains(condition) && self.get("/health/ready").is_none()).then_some(())
         })
         .await;
         assert!(self.get("/health/live").is_some() && self.get("/health/startup").is_some());
     }
 
     /// Waits until the process has started, and stops it gracefully.
-    pub(super) async fn stop(mut self) {
+    pub(super) async fn stop(self) {
         eventually(|| async { self.get("/health/startup") }).await;
-        self.child.signal(Signal::TERM);
-        assert!(with_timeout(self.child.exited()).await.success(), "{}", self.log());
+        self.process.stop().await;
     }
 }

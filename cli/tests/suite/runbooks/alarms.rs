@@ -9,7 +9,8 @@ use ledger::ClusterId;
 use serde_json::Value;
 
 use super::clients::{eventually, with_timeout};
-use super::runner::{LEDGER, RunbookRunner, RunningProcess, http_get, stderr_text};
+use super::runner::{LEDGER, RunbookRunner, http_get, stderr_text};
+use crate::fixtures::process::TestProcess;
 
 /// The letter of the host on which the prover runs.
 pub(crate) const PROVER_HOST: char = 'f';
@@ -61,7 +62,7 @@ pub(crate) fn spawn_prover(
     node: char,
     key_file: &str,
     flags: &str,
-) -> RunningProcess {
+) -> TestProcess {
     let (host, node) = (&runner.hosts[&machine], runner.grpc(node));
     let host_flags = format!("--data-dir {}-prover --http-listen {}", host.data.display(), host.http);
     let line = format!("prover --cluster {LEDGER} --key-file {key_file} --nodes {node} {host_flags} {flags}");

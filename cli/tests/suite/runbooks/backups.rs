@@ -12,7 +12,8 @@ use serde_json::Value;
 
 use super::clients::{asset, eventually, issue, key, with_timeout};
 use super::load::{AcknowledgedOutcomes, BackgroundLoad, assert_outcomes_unchanged, commit_with_retries, total_held};
-use super::runner::{BINARY, Host, LEDGER, RunbookRunner, RunningProcess, http_get, run, seriatim, stderr_text};
+use super::runner::{BINARY, Host, LEDGER, RunbookRunner, http_get, run, seriatim, stderr_text};
+use crate::fixtures::process::TestProcess;
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/backup-and-restore.md");
 const SECTIONS: &[&str] = &["Take a backup", "Restore"];
@@ -64,7 +65,7 @@ fn outputs_of(transaction: &SignedTransaction, large_transactions: &BTreeSet<led
 }
 
 /// Kills the node during a backup. The command must fail with advice, and leave no complete backup.
-async fn interrupt_backup(runner: &mut RunbookRunner, serving: RunningProcess) {
+async fn interrupt_backup(runner: &mut RunbookRunner, serving: TestProcess) {
     let line = "seriatim admin backup /backups/tuesday --endpoint b:7400 --bytes-per-second 65536";
     let arguments = runner.arguments('d', line);
     let backup = Command::new(BINARY).args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
@@ -87,7 +88,7 @@ async fn interrupt_backup(runner: &mut RunbookRunner, serving: RunningProcess) {
 }
 
 /// Follows the runbook to restore the backup onto three nodes and a validator.
-async fn restore(runner: &mut RunbookRunner, head: &Head) -> Vec<RunningProcess> {
+async fn restore(runner: &mut RunbookRunner, head: &Head) -> Vec<TestProcess> {
     let location = runner.path("backups/monday").display().to_string();
     let data = runner.hosts[&'d'].data.display().to_string();
     let restore_arguments = |node_id: &'static str, data: &str| {
@@ -146,7 +147,7 @@ async fn restore(runner: &mut RunbookRunner, head: &Head) -> Vec<RunningProcess>
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_runbook_commands_restore_a_ledger() {
     let mut runner = RunbookRunner::new(PAGE);
-    let mut old: Vec<RunningProcess> = runner.start_cluster(&[]).await.into();
+    let mut old: Vec<TestProcess> = runner.start_cluster(&[]).await.into();
     // The runbook never takes a backup from node a, so node a must be the leader here.
     let leader = "abc".find(runner.wait_for_leader("abc").await).unwrap();
     let mut letters = ['a', 'b', 'c'];
@@ -271,7 +272,7 @@ fn start_backup(runner: &RunbookRunner, letter: char, bytes_per_second: &str) ->
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killing_the_leader_interrupts_only_the_backup_that_it_sends() {
     let runner = RunbookRunner::new(PAGE);
-    let mut nodes: BTreeMap<char, RunningProcess> = "abc".chars().zip(runner.start_cluster(&[]).await).collect();
+    let mut nodes: BTreeMap<char, TestProcess> = "abc".chars().zip(runner.start_cluster(&[]).await).collect();
     let leader = runner.wait_for_leader("abc").await;
     let follower = nodes.keys().copied().find(|letter| *letter != leader).unwrap();
     let client = runner.client("abc");

@@ -7,18 +7,18 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use client::{Client, Consistency};
 use ledger::Head;
-use seams::process::ChildProcess;
 use serde_json::Value;
 
 use super::clients::{eventually, issue, key, with_timeout};
 use super::load::{AcknowledgedOutcomes, assert_outcomes_unchanged, commit_with_retries};
-use super::runner::{RunbookRunner, RunningProcess, http_get, stderr_text};
+use super::runner::{RunbookRunner, http_get, stderr_text};
+use crate::fixtures::process::TestProcess;
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/backup-and-restore.md");
 const SECTIONS: &[&str] = &["Back up continuously", "Restore from a repository"];
 const BACKUPS_RUN_COMMAND: &str = "seriatim backups run /backups/venue --key-file backup.key --every 6h --log-every 10s --keep 30days --endpoint b:7400,c:7400";
 
-async fn three_nodes(runner: &RunbookRunner) -> Vec<RunningProcess> {
+async fn three_nodes(runner: &RunbookRunner) -> Vec<TestProcess> {
     let nodes = runner.start_cluster(&[]).await.into();
     runner.wait_for_leader("abc").await;
     nodes
@@ -59,7 +59,7 @@ fn objects(directory: &Path) -> Vec<PathBuf> {
 }
 
 /// Starts node 4, which has been restored on host `d`.
-async fn start_restored(runner: &RunbookRunner) -> RunningProcess {
+async fn start_restored(runner: &RunbookRunner) -> TestProcess {
     let host = &runner.hosts[&'d'];
     let node = format!(
         "node --cluster venue --id 4 --data-dir {} --listen {} --http-listen {}",
@@ -148,8 +148,7 @@ async fn a_point_in_time_between_snapshots_is_restored_from_an_s3_server() {
     let mut runner = RunbookRunner::new(PAGE);
     let address = runner.hosts[&'f'].http.clone();
     fs::create_dir(runner.path("backups")).unwrap();
-    let _server =
-        ChildProcess::logged(serve(&["--addr", &address]).arg(runner.path("")), &runner.path("s3.log")).unwrap();
+    let _server = TestProcess::spawn(serve(&["--addr", &address]).arg(runner.path("")), &runner.path("s3.log"), None);
     eventually(|| async { std::net::TcpStream::connect(&address).ok() }).await;
     let url = format!("http://{address}");
     let settings = [

@@ -3,11 +3,8 @@
 use std::fs;
 use std::time::Duration;
 
-use bytes::Bytes;
 use checker::Verdict;
 use client::{Client, Consistency};
-use http_body_util::{BodyExt, Full};
-use hyper_util::rt::TokioExecutor;
 use ledger::Quantity;
 use serde_json::{Value, json};
 
@@ -15,15 +12,17 @@ use super::alarms::{
     PROVER_HOST, assert_fails, assert_succeeds, attest, attest_from, diagnose, fingerprint, new_runner,
     refuted_verdict, spawn_prover, split_arguments, wait_for_conditions, wait_for_prover,
 };
-use super::clients::{asset, commit_sample_transaction, eventually, key, with_timeout};
+use super::clients::{asset, commit_sample_transaction, eventually, key};
 use super::roles::{key_file, wait_for_node_keys};
-use super::runner::{RunbookRunner, RunningProcess, http_get};
+use super::runner::{RunbookRunner, http_get};
+use crate::fixtures::http::Request;
+use crate::fixtures::process::TestProcess;
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/proof-alarms.md");
 const SECTIONS: &[&str] = &["Find out whether the prover is right", "If the prover is wrong"];
 const DESK_HOST: char = 'v';
 
-async fn start_desk(runner: &RunbookRunner) -> RunningProcess {
+async fn start_desk(runner: &RunbookRunner) -> TestProcess {
     let (host, node) = (&runner.hosts[&DESK_HOST], runner.grpc('a'));
     let line = format!("desk --endpoints {node} --http-listen {} --data-dir {}", host.http, host.data.display());
     runner.start_process("desk", split_arguments(&line)).await
@@ -32,12 +31,8 @@ async fn start_desk(runner: &RunbookRunner) -> RunningProcess {
 async fn post(runner: &RunbookRunner, path: &str, body: Value) -> Value {
     let host = &runner.hosts[&DESK_HOST];
     let token = fs::read_to_string(host.data.join("admin.token")).unwrap();
-    let request = hyper::Request::post(format!("http://{}/v1/{path}", host.http))
-        .header("authorization", format!("Bearer {}", token.trim()))
-        .body(Full::new(Bytes::from(body.to_string())));
-    let client = hyper_util::client::legacy::Client::builder(TokioExecutor::new()).build_http();
-    let response = with_timeout(client.request(request.unwrap())).await.unwrap();
-    serde_json::from_slice(&response.into_body().collect().await.unwrap().to_bytes()).unwrap()
+    let request = Request::new(&host.http, &format!("POST /v1/{path}")).bearer(&token).body(body.to_string());
+    serde_json::from_str(&request.text().await).unwrap()
 }
 
 /// Settles through the desk, and returns the batch.

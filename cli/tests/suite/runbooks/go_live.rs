@@ -7,7 +7,8 @@ use std::process::Output;
 use serde_json::Value;
 
 use super::clients::eventually;
-use super::runner::{RunbookRunner, RunningProcess, run, stderr_text};
+use super::runner::{RunbookRunner, run, stderr_text};
+use crate::fixtures::process::TestProcess;
 
 struct Deployment {
     runner: RunbookRunner,
@@ -26,7 +27,7 @@ impl Deployment {
     }
 
     /// Starts a process with the certificate of this name among a host's files.
-    fn spawn(&self, name: &str, host: char, certificate: &str, arguments: &[&str]) -> RunningProcess {
+    fn spawn(&self, name: &str, host: char, certificate: &str, arguments: &[&str]) -> TestProcess {
         let file = |name: &str| format!("{}/hosts/{host}/{name}", self.directory);
         let tls = [
             format!("--tls-ca={}", file("ca.crt")),
@@ -37,7 +38,7 @@ impl Deployment {
         self.runner.spawn(name, arguments.chain(tls).collect())
     }
 
-    fn spawn_node(&self, host: char) -> RunningProcess {
+    fn spawn_node(&self, host: char) -> TestProcess {
         let node_host = &self.runner.hosts[&host];
         let members: Vec<String> = (1..).zip(self.endpoints.split(',')).map(|(id, it)| format!("{id}={it}")).collect();
         let (members, data) = (members.join(","), node_host.data.display().to_string());
@@ -49,7 +50,7 @@ impl Deployment {
         self.spawn(&format!("node-{host}"), host, "node", &arguments.concat())
     }
 
-    fn spawn_prover(&self, host: char) -> RunningProcess {
+    fn spawn_prover(&self, host: char) -> TestProcess {
         let name = format!("prover-{host}");
         let [data, archive] = [name.as_str(), "repository"].map(|it| self.runner.path(it).display().to_string());
         let key = format!("{}/hosts/a/backup.key", self.directory);
@@ -65,7 +66,7 @@ impl Deployment {
         self.spawn(&name, host, "prover", &arguments.concat())
     }
 
-    fn spawn_backups(&self) -> RunningProcess {
+    fn spawn_backups(&self) -> TestProcess {
         let repository = self.runner.path("repository").display().to_string();
         let arguments = [
             &["backups", "run", &repository, "--key-file", "/etc/seriatim/backup.key"][..],

@@ -1,15 +1,15 @@
 //! Tests the governors runbook, including the inputs that its commands refuse.
 
 use std::fs;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::process::Output;
 
 use serde_json::{Value, json};
 
 use super::clients::{commit_sample_transaction, eventually};
 use super::load::{BackgroundLoad, assert_outcomes_unchanged, assert_same_ledger};
-use super::runner::{LEDGER, RunbookRunner, RunningProcess, http_get, run, seriatim, stderr_text};
+use super::runner::{LEDGER, RunbookRunner, http_get, run, seriatim, stderr_text};
+use crate::fixtures::http::Request;
+use crate::fixtures::process::TestProcess;
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/governors.md");
 const FILES: [&str; 9] =
@@ -56,19 +56,15 @@ fn get(runner: &RunbookRunner, path: &str) -> Value {
     serde_json::from_slice(&http_get(&runner.hosts[&'a'].http, path).unwrap()).unwrap()
 }
 
-/// Submits a change file over HTTP, and returns the whole response.
+/// Submits a change file over HTTP, and returns the response's body.
 async fn post(runner: &RunbookRunner, file: &str) -> String {
     let body = json!({ "change": admin_json(runner, &format!("show-change {file}")).await["change"]["canonical"] })
         .to_string();
-    let mut stream = TcpStream::connect(&runner.hosts[&'a'].http).unwrap();
-    write!(stream, "POST /v1/governance/changes HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
-    let mut response = String::new();
-    stream.read_to_string(&mut response).unwrap();
-    response
+    Request::new(&runner.hosts[&'a'].http, "POST /v1/governance/changes").body(body).text().await
 }
 
 /// Starts a validator, and waits until every node uses it.
-async fn start_validator(runner: &RunbookRunner) -> (RunningProcess, String) {
+async fn start_validator(runner: &RunbookRunner) -> (TestProcess, String) {
     let key = public_key(runner, "validator.key").await;
     admin_ok(runner, &format!("add-validator {key}")).await;
     let (host, nodes) = (&runner.hosts[&'v'], ['a', 'b', 'c'].map(|node| runner.grpc(node)).join(","));
@@ -209,7 +205,7 @@ async fn change_a_setting(runner: &mut RunbookRunner, validator_key: &str) {
     assert!(page["next"].is_null(), "{page}");
 }
 
-async fn replace_a_node(runner: &mut RunbookRunner) -> RunningProcess {
+async fn replace_a_node(runner: &mut RunbookRunner) -> TestProcess {
     let lost_key = public_key(runner, "b/node.key").await;
     fs::remove_dir_all(&runner.hosts[&'b'].data).unwrap();
     let node = runner.spawn_line(

@@ -11,8 +11,10 @@ use client::party_file::PartyFile;
 use serde_json::Value;
 
 use super::restore_hold::{run_json, spawn, try_run};
-use super::runner::{RunbookRunner, RunningProcess};
+use super::runner::RunbookRunner;
 use Step::*;
+
+use crate::fixtures::process::TestProcess;
 
 #[derive(Debug, Clone, Copy)]
 enum Step {
@@ -46,7 +48,7 @@ fn steps_from_seed(seed: u64) -> Vec<Step> {
 
 struct WalletOwner {
     runner: RunbookRunner,
-    node: Option<RunningProcess>,
+    node: Option<TestProcess>,
     node_id: u64,
     /// The injected bug: after a restore, the new key's file is chosen by the policy version alone.
     reuses_files: bool,

@@ -15,7 +15,8 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::clients::{asset, commit_sample_transaction, eventually, issue, key, with_timeout};
 use super::load::{BackgroundLoad, assert_outcomes_unchanged, assert_same_ledger, commit_with_retries};
-use super::runner::{RunbookRunner, RunningProcess, run, stderr_text};
+use super::runner::{RunbookRunner, run, stderr_text};
+use crate::fixtures::process::TestProcess;
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/members.md");
 /// A small log is purged early, so that new nodes need a snapshot.
@@ -44,7 +45,7 @@ fn later_node_command(node_id: usize, host: char) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_runbook_commands_form_grow_repair_and_shrink_a_cluster() {
     let mut runner = RunbookRunner::new(PAGE);
-    let mut nodes: BTreeMap<char, RunningProcess> = ('a'..='c')
+    let mut nodes: BTreeMap<char, TestProcess> = ('a'..='c')
         .zip(1..)
         .map(|(host, node_id)| (host, runner.spawn_line(host, &first_node_command(node_id))))
         .collect();
@@ -95,7 +96,7 @@ async fn the_runbook_commands_form_grow_repair_and_shrink_a_cluster() {
 /// Removes node 2's disk and replaces the node as the runbook describes. Returns the path of the old disk.
 async fn lose_a_disk(
     runner: &mut RunbookRunner,
-    nodes: &mut BTreeMap<char, RunningProcess>,
+    nodes: &mut BTreeMap<char, TestProcess>,
     load: &BackgroundLoad,
 ) -> String {
     // Kill the node under load.
@@ -136,7 +137,7 @@ async fn start_on_old_disk(runner: &RunbookRunner, lost_disk: &str, load: &Backg
 async fn a_first_start_that_is_interrupted_is_repeated_and_forms_one_cluster() {
     let runner = RunbookRunner::new(PAGE);
     // All nodes are killed twice: when the first node has begun to write its log, and when it has finished starting.
-    let start = || (1..=3).map(|node_id| runner.spawn_initial_node(node_id, &[])).collect::<Vec<RunningProcess>>();
+    let start = || (1..=3).map(|node_id| runner.spawn_initial_node(node_id, &[])).collect::<Vec<TestProcess>>();
     let nodes = start();
     let log = runner.hosts[&'a'].data.join("log");
     eventually(|| async { log.exists().then_some(()) }).await;
@@ -226,7 +227,7 @@ fn receives_a_snapshot(data: &Path) -> bool {
 }
 
 /// Kills a node as soon as it receives a snapshot.
-fn kill_during_snapshot(data: PathBuf, node: RunningProcess) -> JoinHandle<()> {
+fn kill_during_snapshot(data: PathBuf, node: TestProcess) -> JoinHandle<()> {
     spawn_blocking(move || {
         while !receives_a_snapshot(&data) {
             std::thread::sleep(Duration::from_millis(1));
@@ -283,7 +284,7 @@ async fn wait_until_listed_as_voter(runner: &RunbookRunner, letter: char, node: 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_promotion_completes_after_the_leader_is_killed() {
     let runner = RunbookRunner::with_quick_elections(PAGE);
-    let mut nodes: Vec<(char, usize, RunningProcess)> = "abc"
+    let mut nodes: Vec<(char, usize, TestProcess)> = "abc"
         .chars()
         .zip(1..)
         .map(|(letter, node_id)| (letter, node_id, runner.spawn_initial_node(node_id, &[])))
@@ -330,7 +331,7 @@ async fn last_log_index(runner: &RunbookRunner, letter: char) -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removal_completes_after_the_leader_is_killed() {
     let runner = RunbookRunner::new(PAGE);
-    let mut nodes: BTreeMap<char, (usize, RunningProcess)> = "abc"
+    let mut nodes: BTreeMap<char, (usize, TestProcess)> = "abc"
         .chars()
         .zip(1..)
         .map(|(letter, node_id)| (letter, (node_id, runner.spawn_initial_node(node_id, &[]))))

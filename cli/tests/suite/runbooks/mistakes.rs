@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use super::clients::{asset, commit_sample_transaction, eventually, issue, key};
 use super::load::{assert_outcomes_unchanged, assert_same_ledger, commit_with_retries};
-use super::runner::{RunbookRunner, RunningProcess, http_get, run, stderr_text};
+use super::runner::{RunbookRunner, http_get, run, stderr_text};
+use crate::fixtures::process::TestProcess;
 
 /// Starts three nodes on hosts a, b and c, makes node a the leader, and commits a transaction.
-async fn three_nodes(runner: RunbookRunner) -> (RunbookRunner, [RunningProcess; 3]) {
+async fn three_nodes(runner: RunbookRunner) -> (RunbookRunner, [TestProcess; 3]) {
     let nodes = runner.start_cluster(&[]).await;
     make_leader(&runner, "1").await;
     commit_sample_transaction(&runner.client("a")).await;
@@ -28,7 +29,7 @@ async fn admin(runner: &RunbookRunner, letter: char, arguments: &[&str]) -> Resu
 }
 
 /// Spawns a node on a machine, without `--members` unless the arguments have it.
-fn spawn(runner: &RunbookRunner, name: &str, (letter, data): (char, &Path), arguments: &str) -> RunningProcess {
+fn spawn(runner: &RunbookRunner, name: &str, (letter, data): (char, &Path), arguments: &str) -> TestProcess {
     let host = &runner.hosts[&letter];
     let line =
         format!("node --data-dir {} --listen {} --http-listen {} {arguments}", data.display(), host.grpc, host.http);
@@ -44,7 +45,7 @@ fn copy_directory(from: &Path, to: &Path) {
 }
 
 /// Waits until a process exits by itself, asserts that its log contains `expected`, and returns its exit code.
-async fn exit_code(runner: &RunbookRunner, name: &str, process: RunningProcess, expected: &str) -> Option<i32> {
+async fn exit_code(runner: &RunbookRunner, name: &str, process: TestProcess, expected: &str) -> Option<i32> {
     let code = process.wait_for_exit().await;
     let log = fs::read_to_string(runner.path(&format!("{name}.log"))).unwrap();
     assert!(log.contains(expected), "{log}");

@@ -17,8 +17,9 @@ use super::clients::{asset, eventually, issue, key, with_timeout};
 use super::load::{AcknowledgedOutcomes, assert_outcomes_unchanged, assert_same_ledger, total_held};
 use super::pace::LoadThrottle;
 use super::roles::{INITIAL_HOSTS, key_file, last_attested_batch, prover, run_ok, wait_for_node_keys};
-use super::runner::{LEDGER, RunbookRunner, RunningProcess, run, stderr_text};
+use super::runner::{LEDGER, RunbookRunner, run, stderr_text};
 use super::single::has_warning;
+use crate::fixtures::process::TestProcess;
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/pruning.md");
 const SECTIONS: &[&str] =
@@ -119,7 +120,7 @@ async fn decision(runner: &RunbookRunner, letter: char, transaction: &SignedTran
 async fn kill_each_during_pruning(
     runner: &RunbookRunner,
     issuing: &IssueLoad,
-    nodes: &mut BTreeMap<char, RunningProcess>,
+    nodes: &mut BTreeMap<char, TestProcess>,
 ) {
     let leader = runner.wait_for_leader(INITIAL_HOSTS).await;
     let others = INITIAL_HOSTS.chars().filter(|letter| *letter != leader);
@@ -190,8 +191,7 @@ async fn verify_from_checkpoint(runner: &mut RunbookRunner, node_keys: &str, pro
 async fn history_is_pruned_under_load_while_nodes_are_killed() {
     let mut runner = RunbookRunner::new(PAGE);
     fs::create_dir(runner.path("keys")).unwrap();
-    let mut nodes: BTreeMap<char, RunningProcess> =
-        INITIAL_HOSTS.chars().zip(runner.start_cluster(&[]).await).collect();
+    let mut nodes: BTreeMap<char, TestProcess> = INITIAL_HOSTS.chars().zip(runner.start_cluster(&[]).await).collect();
     let node_keys = wait_for_node_keys(&runner).await.join(",");
     let (prover_file, prover_key) = key_file(&runner, "prover.key").await;
     let proving_at = runner.hosts[&'f'].http.clone();

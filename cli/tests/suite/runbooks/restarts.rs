@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use super::clients::{commit_sample_transaction, eventually};
 use super::rolling::RollingCluster;
-use super::runner::{RunbookRunner, RunningProcess, run, seriatim, stderr_text};
+use super::runner::{RunbookRunner, run, seriatim, stderr_text};
 use super::settling::{SettlementLoad, TimedSettlement, assert_settled_once, longest_gap};
+use crate::fixtures::process::TestProcess;
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/upgrades.md");
 const SECTIONS: &[&str] = &["Rolling restart", "Transfer leadership"];
@@ -142,7 +143,7 @@ async fn a_leader_that_is_killed_during_a_transfer_fails_no_settlement() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_cluster_survives_a_transfer_of_leadership_to_a_dead_node() {
     let runner = RunbookRunner::new(PAGE);
-    let mut nodes: BTreeMap<char, (u64, RunningProcess)> = "abc"
+    let mut nodes: BTreeMap<char, (u64, TestProcess)> = "abc"
         .chars()
         .zip([1, 2, 3])
         .map(|(letter, node_id)| (letter, (u64::try_from(node_id).unwrap(), runner.spawn_initial_node(node_id, &[]))))

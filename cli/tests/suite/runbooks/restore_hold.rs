@@ -7,7 +7,8 @@ use client::Key;
 use serde_json::Value;
 
 use super::clients::{issue, with_timeout};
-use super::runner::{RunbookRunner, RunningProcess, stderr_text};
+use super::runner::{RunbookRunner, stderr_text};
+use crate::fixtures::process::TestProcess;
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/backup-and-restore.md");
 const SECTIONS: &[&str] = &["Restore hold"];
@@ -31,7 +32,7 @@ pub(super) async fn run_json(runner: &RunbookRunner, host: char, line: &str) -> 
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
-pub(super) fn spawn(runner: &RunbookRunner, host: char, options: &str) -> RunningProcess {
+pub(super) fn spawn(runner: &RunbookRunner, host: char, options: &str) -> TestProcess {
     let addresses = &runner.hosts[&host];
     let line = format!(
         "node --cluster venue {options} --data-dir {} --listen {} --http-listen {}",

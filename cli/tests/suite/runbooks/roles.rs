@@ -3,7 +3,8 @@
 use serde_json::Value;
 
 use super::clients::eventually;
-use super::runner::{LEDGER, RunbookRunner, RunningProcess, run, stderr_text};
+use super::runner::{LEDGER, RunbookRunner, run, stderr_text};
+use crate::fixtures::process::TestProcess;
 
 /// The machines of the first three nodes.
 pub(crate) const INITIAL_HOSTS: &str = "abc";
@@ -32,11 +33,11 @@ pub(crate) fn node_addresses(runner: &RunbookRunner) -> String {
 }
 
 /// Starts a validator on machine v, and waits until it is ready.
-pub(crate) async fn validator(runner: &RunbookRunner, key_file: &str) -> RunningProcess {
+pub(crate) async fn validator(runner: &RunbookRunner, key_file: &str) -> TestProcess {
     spawn_validator(runner, key_file).ready().await
 }
 
-pub(crate) fn spawn_validator(runner: &RunbookRunner, key_file: &str) -> RunningProcess {
+pub(crate) fn spawn_validator(runner: &RunbookRunner, key_file: &str) -> TestProcess {
     let (host, nodes) = (&runner.hosts[&'v'], node_addresses(runner));
     let arguments =
         ["validator", "--cluster", LEDGER, "--key-file", key_file, "--nodes", &nodes, "--listen", &host.grpc];
@@ -50,7 +51,7 @@ pub(crate) async fn prover(
     key_file: &str,
     data_dir: &str,
     http: &str,
-) -> RunningProcess {
+) -> TestProcess {
     spawn_prover(runner, name, key_file, data_dir, http).ready().await
 }
 
@@ -60,7 +61,7 @@ pub(crate) fn spawn_prover(
     key_file: &str,
     data_dir: &str,
     http: &str,
-) -> RunningProcess {
+) -> TestProcess {
     let nodes = node_addresses(runner);
     let arguments = ["prover", "--cluster", LEDGER, "--key-file", key_file, "--nodes", &nodes, "--data-dir", data_dir];
     runner.spawn(name, to_strings(&[&arguments[..], &["--http-listen", http]].concat()))

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use super::runner::{RunbookRunner, RunningProcess};
+use super::runner::RunbookRunner;
+use crate::fixtures::process::TestProcess;
 
 /// The command that starts node 1. The other nodes' commands differ only in node ids, addresses and directories.
 const START_NODE_A_COMMAND: &str = "seriatim node --initialize --cluster venue --id 1 --members 1=a:7400,2=b:7400,3=c:7400 --data-dir \
@@ -11,7 +12,7 @@ const START_NODE_A_COMMAND: &str = "seriatim node --initialize --cluster venue -
 const STATUS_COMMAND: &str = "seriatim admin status --endpoint a:7400,b:7400,c:7400";
 
 /// The running nodes, by machine.
-pub(crate) struct RollingCluster(BTreeMap<char, RunningProcess>);
+pub(crate) struct RollingCluster(BTreeMap<char, TestProcess>);
 
 impl RollingCluster {
     /// Starts all three nodes, and waits for a leader.

@@ -20,7 +20,8 @@ use super::roles::{
     INITIAL_HOSTS, key_file, last_attested_batch, prover, require_validator, run_ok, spawn_prover, spawn_validator,
     to_strings, validator, validator_state,
 };
-use super::runner::{LEDGER, RunbookRunner, RunningProcess, http_get, stderr_text};
+use super::runner::{LEDGER, RunbookRunner, http_get, stderr_text};
+use crate::fixtures::process::TestProcess;
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/key-rotation.md");
 /// The hosts of the runbook's second validator and of its prover.
@@ -100,9 +101,9 @@ fn metric(http: &str, name: &str) -> Option<f64> {
 async fn rotate_validator_key(
     runner: &mut RunbookRunner,
     load: &SubmissionLoad,
-    old: RunningProcess,
-    node: RunningProcess,
-) -> [RunningProcess; 2] {
+    old: TestProcess,
+    node: TestProcess,
+) -> [TestProcess; 2] {
     let (_, old_key) = key_file(runner, "validator-1.key").await;
     let printed = runner.run_ok("seriatim key /etc/seriatim/validator-2.key").await;
     let new_key = printed.trim().to_owned();
@@ -142,7 +143,7 @@ async fn rotate_validator_key(
 }
 
 /// A validator with the retired key returns, and must get no bundles.
-async fn check_old_validator_gets_no_bundles(runner: &RunbookRunner, load: &SubmissionLoad) -> RunningProcess {
+async fn check_old_validator_gets_no_bundles(runner: &RunbookRunner, load: &SubmissionLoad) -> TestProcess {
     let (file, old_key) = key_file(runner, "validator-1.key").await;
     let returned = spawn_validator(runner, &file);
     let host = runner.hosts[&'v'].clone();
@@ -161,7 +162,7 @@ async fn check_old_validator_gets_no_bundles(runner: &RunbookRunner, load: &Subm
 }
 
 /// Rotates the prover's key. The old process is killed before the new one continues.
-async fn rotate_prover_key(runner: &mut RunbookRunner, load: &SubmissionLoad, old: RunningProcess) -> RunningProcess {
+async fn rotate_prover_key(runner: &mut RunbookRunner, load: &SubmissionLoad, old: TestProcess) -> TestProcess {
     let (_, old_key) = key_file(runner, "prover-1.key").await;
     let new_key = runner.run_ok("seriatim key /etc/seriatim/prover-2.key").await.trim().to_owned();
     assert_eq!(runner.run_ok("seriatim key /etc/seriatim/prover-1.key").await.trim(), old_key);
@@ -254,7 +255,7 @@ async fn the_runbook_commands_rotate_keys_under_load() {
     fs::create_dir(runner.path("keys")).unwrap();
     let (validator_file, validator_key) = key_file(&runner, "validator-1.key").await;
     let (prover_file, prover_key) = key_file(&runner, "prover-1.key").await;
-    let mut first: Vec<RunningProcess> = runner.start_cluster(&[]).await.into();
+    let mut first: Vec<TestProcess> = runner.start_cluster(&[]).await.into();
     let node_keys = require_validator(&runner, &validator_key).await;
     run_ok(&["admin", "add-prover", &prover_key, "--endpoint", runner.grpc('a')]).await;
     let validating = validator(&runner, &validator_file).await;

@@ -11,7 +11,6 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use client::{Access, Client};
-use seams::process::{ChildProcess, Signal};
 use serde_json::Value;
 use tempfile::TempDir;
 use test_cluster::addresses::free_addresses;
@@ -19,8 +18,8 @@ use test_cluster::clients::long_deadline_client;
 use test_cluster::cluster::LONG_ELECTION_TIMEOUT;
 
 use super::clients::{eventually, with_timeout};
-pub(crate) use crate::probes::http_get;
-use crate::probes::wait_until_ready;
+pub(crate) use crate::fixtures::http::http_get;
+use crate::fixtures::process::TestProcess;
 
 pub(crate) const LEDGER: &str = "venue";
 pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_seriatim");
@@ -42,45 +41,6 @@ impl Drop for RunbookRunner {
         for log in logs.filter(|path| std::thread::panicking() && path.extension().is_some_and(|it| it == "log")) {
             eprintln!("{}:\n{}", log.display(), seams::process::last_lines(&log, 25).join("\n"));
         }
-    }
-}
-
-/// A process that is killed when dropped.
-pub(crate) struct RunningProcess {
-    child: ChildProcess,
-    /// The HTTP address of the process's health probes, if it serves any.
-    http: Option<String>,
-}
-
-impl RunningProcess {
-    /// Waits until the process is ready. Fails if it exits first.
-    pub(crate) async fn ready(mut self) -> Self {
-        let waiting = tokio::task::spawn_blocking(move || {
-            wait_until_ready(&mut self.child, self.http.as_ref().unwrap()).expect("the process keeps running");
-            self
-        });
-        waiting.await.unwrap()
-    }
-
-    /// Pauses the process with its connections open, until it is resumed or killed.
-    pub(crate) fn pause(&self) {
-        self.child.signal(Signal::STOP);
-    }
-
-    pub(crate) fn resume(&self) {
-        self.child.signal(Signal::CONT);
-    }
-
-    /// Waits until the process exits by itself, and returns its exit code.
-    pub(crate) async fn wait_for_exit(mut self) -> Option<i32> {
-        with_timeout(self.child.exited()).await.code()
-    }
-
-    /// Stops the process with SIGTERM, as a service manager would. The process must exit successfully.
-    pub(crate) async fn stop(mut self) {
-        self.child.signal(Signal::TERM);
-        let status = with_timeout(self.child.exited()).await;
-        assert!(status.success(), "{status}");
     }
 }
 
@@ -243,26 +203,25 @@ impl RunbookRunner {
     }
 
     /// Starts a runbook command that runs until it is stopped.
-    pub(crate) async fn start(&mut self, host: char, line: &str) -> RunningProcess {
+    pub(crate) async fn start(&mut self, host: char, line: &str) -> TestProcess {
         self.spawn_line(host, line).ready().await
     }
 
-    pub(crate) fn spawn_line(&mut self, host: char, line: &str) -> RunningProcess {
+    pub(crate) fn spawn_line(&mut self, host: char, line: &str) -> TestProcess {
         let arguments = self.arguments(host, line);
         self.spawn(&host.to_string(), arguments)
     }
 
     /// Starts a process that is not in the runbook. `name` is the name of its log file.
-    pub(crate) async fn start_process(&self, name: &str, arguments: Vec<String>) -> RunningProcess {
+    pub(crate) async fn start_process(&self, name: &str, arguments: Vec<String>) -> TestProcess {
         self.spawn(name, arguments).ready().await
     }
 
-    pub(crate) fn spawn(&self, name: &str, arguments: Vec<String>) -> RunningProcess {
+    pub(crate) fn spawn(&self, name: &str, arguments: Vec<String>) -> TestProcess {
         let flag = arguments.iter().skip_while(|argument| *argument != "--http-listen").nth(1);
         let variable = self.environment.iter().find(|(name, _)| *name == "SERIATIM_HTTP_LISTEN");
         let http = flag.or(variable.map(|(_, value)| value)).cloned();
-        let child = ChildProcess::logged(&mut self.command(arguments), &self.path(&format!("{name}.log"))).unwrap();
-        RunningProcess { child, http }
+        TestProcess::spawn(&mut self.command(arguments), &self.path(&format!("{name}.log")), http)
     }
 
     pub(crate) fn command(&self, arguments: Vec<String>) -> Command {
@@ -272,24 +231,24 @@ impl RunbookRunner {
     }
 
     /// Starts the first three nodes, on the machines a, b and c.
-    pub(crate) async fn start_cluster(&self, extra_flags: &[&str]) -> [RunningProcess; 3] {
+    pub(crate) async fn start_cluster(&self, extra_flags: &[&str]) -> [TestProcess; 3] {
         let [a, b, c] = [1, 2, 3].map(|node_id| self.spawn_initial_node(node_id, extra_flags));
         [a.ready().await, b.ready().await, c.ready().await]
     }
 
     /// Starts one of the first three nodes again.
-    pub(crate) async fn start_initial_node(&self, node_id: usize) -> RunningProcess {
+    pub(crate) async fn start_initial_node(&self, node_id: usize) -> TestProcess {
         self.spawn_initial_node(node_id, &[]).ready().await
     }
 
-    pub(crate) fn spawn_initial_node(&self, node_id: usize, extra_flags: &[&str]) -> RunningProcess {
+    pub(crate) fn spawn_initial_node(&self, node_id: usize, extra_flags: &[&str]) -> TestProcess {
         let host_letter = HOST_LETTERS.chars().nth(node_id - 1).unwrap();
         let arguments = [&["node", "--initialize"], extra_flags].concat();
         self.spawn_node(host_letter, node_id, &arguments)
     }
 
     /// Spawns a node with the first three nodes as its `--members`.
-    pub(crate) fn spawn_node(&self, host_letter: char, node_id: usize, arguments: &[&str]) -> RunningProcess {
+    pub(crate) fn spawn_node(&self, host_letter: char, node_id: usize, arguments: &[&str]) -> TestProcess {
         let first: Vec<&Host> = "abc".chars().map(|host_letter| &self.hosts[&host_letter]).collect();
         let members: Vec<String> = (1..).zip(&first).map(|(node, host)| format!("{node}={}", host.grpc)).collect();
         let host = &self.hosts[&host_letter];

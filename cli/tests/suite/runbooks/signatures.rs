@@ -15,7 +15,8 @@ use super::roles::{
     INITIAL_HOSTS, key_file, last_attested_batch, node_addresses, require_validator, run_ok, to_strings,
     wait_for_node_keys,
 };
-use super::runner::{LEDGER, RunbookRunner, RunningProcess, run};
+use super::runner::{LEDGER, RunbookRunner, run};
+use crate::fixtures::process::TestProcess;
 
 fn combined_output(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
@@ -26,7 +27,7 @@ fn path(runner: &RunbookRunner, name: &str) -> String {
 }
 
 /// Configures and starts a prover that follows these nodes. Returns its key, too.
-async fn start_prover(runner: &RunbookRunner, nodes: &str) -> (RunningProcess, String) {
+async fn start_prover(runner: &RunbookRunner, nodes: &str) -> (TestProcess, String) {
     let (file, key) = key_file(runner, "prover.key").await;
     run_ok(&["admin", "add-prover", &key, "--endpoint", runner.grpc('a')]).await;
     let (data, http) = (path(runner, "prover"), &runner.hosts[&'v'].http);

@@ -7,7 +7,8 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::clients::{eventually, issue, key, with_timeout};
-use super::runner::{RunbookRunner, RunningProcess, stderr_text};
+use super::runner::{RunbookRunner, stderr_text};
+use crate::fixtures::process::TestProcess;
 
 fn split_arguments(line: &str) -> Vec<String> {
     line.split(' ').map(str::to_owned).collect()
@@ -38,7 +39,7 @@ impl RunbookRunner {
     }
 
     /// Starts the only node of a ledger.
-    pub(super) async fn start_single_node(&self, host_letter: char, options: &str) -> RunningProcess {
+    pub(super) async fn start_single_node(&self, host_letter: char, options: &str) -> TestProcess {
         let host = &self.hosts[&host_letter];
         let (data, grpc, http) = (host.data.display(), &host.grpc, &host.http);
         let line = format!("node --cluster venue {options} --data-dir {data} --listen {grpc} --http-listen {http}");
@@ -46,7 +47,7 @@ impl RunbookRunner {
     }
 
     /// Starts a ledger on machine `a`, and registers `prover.key`.
-    pub(super) async fn start_pruning_ledger(&self) -> RunningProcess {
+    pub(super) async fn start_pruning_ledger(&self) -> TestProcess {
         let node = self.start_single_node('a', "--id 1 --initialize").await;
         self.exec_ok('a', &format!("admin add-prover {}", self.exec_ok('a', "key prover.key").await)).await;
         self.exec_ok('a', "admin keep-history 10s").await;
@@ -54,7 +55,7 @@ impl RunbookRunner {
     }
 
     /// Starts a prover with `prover.key` and an empty directory. `options` is empty, or begins with a space.
-    pub(super) fn spawn_empty_prover(&self, host_letter: char, options: &str) -> RunningProcess {
+    pub(super) fn spawn_empty_prover(&self, host_letter: char, options: &str) -> TestProcess {
         let (directory, key, node, http) =
             (self.file("proving"), self.file("prover.key"), self.grpc(host_letter), &self.hosts[&'f'].http);
         drop(fs::remove_dir_all(&directory));

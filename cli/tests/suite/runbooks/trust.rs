@@ -11,7 +11,8 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::clients::{commit_sample_transaction, eventually};
 use super::roles::{key_file, last_attested_batch, prover, to_strings, wait_for_node_keys};
-use super::runner::{LEDGER, RunbookRunner, RunningProcess, commands_of, sections_of, stderr_text};
+use super::runner::{LEDGER, RunbookRunner, commands_of, sections_of, stderr_text};
+use crate::fixtures::process::TestProcess;
 
 const PAGE: &str = include_str!("../../../../docs/applications/trust.md");
 /// The sections with commands. One test runs the first three, and another runs the rest.
@@ -211,7 +212,7 @@ async fn a_receipt_and_a_proof_verify_only_for_the_expected_payment() {
     runner.assert_all_ran_in(&SECTIONS[3..]);
 }
 
-async fn start_single_node(runner: &RunbookRunner) -> RunningProcess {
+async fn start_single_node(runner: &RunbookRunner) -> TestProcess {
     let host = &runner.hosts[&'a'];
     let line = format!(
         "node --initialize --cluster {LEDGER} --id 1 --members 1={0} --advertise {0} --listen {0} --http-listen {1} --data-dir",

@@ -3,17 +3,16 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bytes::Bytes;
 use client::{Access, Key, TlsFiles, TlsIdentity};
-use http_body_util::{BodyExt, Full};
-use hyper_util::rt::TokioIo;
+use http_body_util::BodyExt;
 use ledger::Pass;
 use serde_json::{Value, json};
 use test_cluster::clients::long_deadline_client;
 use tls::{Authority, Role};
 
-use super::super::secured::AnnouncedProcess;
 use super::super::support::with_timeout;
+use crate::fixtures::http::Request;
+use crate::fixtures::process::{TestProcess, start_dev};
 
 /// The amounts that Alice and Bob trade, and Alice's remaining balance, in minor units.
 const AMOUNTS: [i128; 6] = [71_234_501, 72_345_602, 73_456_703, 74_567_804, 75_678_905, 682_963_194];
@@ -21,7 +20,7 @@ const AMOUNTS: [i128; 6] = [71_234_501, 72_345_602, 73_456_703, 74_567_804, 75_6
 pub(super) const LAST_REFERENCE: &str = "THE-END";
 
 pub(super) struct Venue {
-    pub(super) dev: AnnouncedProcess,
+    pub(super) dev: TestProcess,
     pub(super) directory: tempfile::TempDir,
     /// The desk's response to Alice's open proposal. The next field holds the response to her swap.
     pub(super) open_proposal: Value,
@@ -38,7 +37,7 @@ impl Venue {
     pub(super) async fn start(flags: &[&str]) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let default_flags = ["--nodes", "1", "--validators", "0", "--data-dir", directory.path().to_str().unwrap()];
-        let dev = AnnouncedProcess::dev(&[flags, &default_flags].concat()).await;
+        let dev = start_dev(&[flags, &default_flags].concat()).await;
         let mut venue = Self { dev, directory, open_proposal: Value::Null, settled_swap: Value::Null };
         for name in ["bank", "marked-alice", "marked-bob", "carol"] {
             venue.call_desk_as_admin("POST /v1/parties", &json!({ "name": name }));
@@ -174,22 +173,15 @@ pub(super) fn https_request(
     body: &str,
     stop_marker: &str,
 ) -> RawResponse {
-    let (method, path) = call.split_once(' ').unwrap();
-    let mut request =
-        hyper::Request::builder().method(method).uri(path).header("host", address).header("accept", "*/*");
+    let mut request = Request::new(address, call).header("accept", "*/*").body(body);
     for (name, value) in headers.iter().map(|header| header.split_once(": ").unwrap()) {
         request = request.header(name, value);
     }
-    if !body.is_empty() && !request.headers_ref().unwrap().contains_key("content-type") {
+    if !body.is_empty() && !headers.iter().any(|header| header.to_lowercase().starts_with("content-type:")) {
         request = request.header("content-type", "application/x-www-form-urlencoded");
     }
     let exchange = async {
-        let ((host, port), identity) = (address.split_once(':').unwrap(), TlsIdentity::calling(files.clone()).unwrap());
-        let stream = identity.connect_http(host, port.parse().unwrap(), true).await.unwrap();
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.unwrap();
-        drop(tokio::spawn(connection));
-        let mut response =
-            sender.send_request(request.body(Full::new(Bytes::from(body.to_owned()))).unwrap()).await.unwrap();
+        let mut response = request.send_with_tls(&TlsIdentity::calling(files.clone()).unwrap()).await;
         let is_stream = response
             .headers()
             .get("content-type")
