@@ -22,17 +22,18 @@ use injected_bugs::{InjectedBug, is_injected};
 use ledger::Party;
 use seams::sync::Mutex;
 use seams::{Address, Method, Transport};
-use sequencer::{Members, NodeId};
+use sequencer::{Members, NodeId, Sequencer};
+use state::LedgerState;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
-use validator::CertificateSupply;
+use validator::ValidatorPool;
 
 use self::detector::{ConnectivitySample, FaultDetector, REPORT_LIFETIME, SAMPLE_INTERVAL};
 use self::links::Links;
 use self::relay::RelayRequest;
 use crate::message_prefix::MessagePrefix;
 use crate::peers::Peers;
-use crate::replica::Replica;
+use crate::round_trips::RoundTrips;
 
 pub(crate) use self::detector::{ConnectivityFault, ConnectivityFaults, FaultImpact};
 
@@ -122,79 +123,88 @@ impl Connectivity {
     }
 }
 
-impl Replica {
-    /// Whether enough validators are usable to certify a bundle, counting this node and its standby validators. It makes no call.
-    pub fn can_get_certificates(&self) -> bool {
-        !matches!(self.pool().supply(&self.state().configuration().validators), CertificateSupply::Insufficient { .. })
-    }
+/// The task that keeps a node's [`Connectivity`] up to date.
+#[derive(Clone)]
+pub(crate) struct ConnectivityMonitor {
+    pub(crate) connectivity: Connectivity,
+    pub(crate) sequencer: Sequencer,
+    pub(crate) state: Arc<LedgerState>,
+    pub(crate) pool: ValidatorPool,
+    pub(crate) round_trips: RoundTrips,
 }
 
-/// Monitors connectivity to the leader and the validators, and measures the round trips to the members. Never returns.
-pub(crate) async fn monitor(replica: Replica) {
-    let sampling = async {
+impl ConnectivityMonitor {
+    /// Monitors connectivity to the leader and the validators, and measures the round trips to the members. Never returns.
+    pub(crate) async fn run(self) {
+        let sampling = async {
+            loop {
+                let sample = self.sample();
+                self.connectivity.detector().record(sample, Instant::now());
+                sleep(SAMPLE_INTERVAL).await;
+            }
+        };
+        futures::future::join(sampling, self.probe_members()).await;
+    }
+
+    async fn probe_members(&self) {
         loop {
-            let sample = sample(&replica);
-            replica.connectivity().detector().record(sample, Instant::now());
-            sleep(SAMPLE_INTERVAL).await;
+            let members = self.sequencer.status().members;
+            self.round_trips.retain(&members);
+            self.connectivity.0.links.send_modify(|links| links.retain(&members));
+            for (node, address) in members.all().filter(|(node, _)| *node != self.sequencer.id()) {
+                // not awaited, so that an unresponsive member delays no other probe
+                drop(seams::tasks::spawn(self.clone().probe(node, address.clone())));
+            }
+            sleep(PROBE_INTERVAL).await;
         }
-    };
-    futures::future::join(sampling, probe_members(&replica)).await;
-}
+    }
 
-async fn probe_members(replica: &Replica) {
-    loop {
-        let members = replica.sequencer().status().members;
-        replica.round_trips().retain(&members);
-        replica.connectivity().0.links.send_modify(|links| links.retain(&members));
-        for (node, address) in members.all().filter(|(node, _)| *node != replica.id()) {
-            // not awaited, so that an unresponsive member delays no other probe
-            drop(seams::tasks::spawn(probe(replica.clone(), node, address.clone())));
+    async fn probe(self, node: NodeId, address: Address) {
+        let (connectivity, sent_at) = (&self.connectivity, Instant::now());
+        let request = CONNECTIVITY_PREFIX
+            .encode(&ConnectivityRequest::Probe { can_settle: connectivity.detector().can_settle() });
+        let timeout = PROBE_TIMEOUT_MIN.max(self.sequencer.options().rtt_max() * 4);
+        let response = connectivity.0.peers.call_node(node, &address, Method::Status, request, timeout).await;
+        let report =
+            response.map(|response| CONNECTIVITY_PREFIX.decode::<ConnectivityReport>(&response).unwrap_or_default());
+        if report.as_ref().is_ok_and(|report| report.can_settle) {
+            connectivity.detector().record_settling_peer(sent_at);
         }
-        sleep(PROBE_INTERVAL).await;
+        let round_trip = report.is_ok().then(|| sent_at.elapsed());
+        if connectivity
+            .0
+            .links
+            .send_if_modified(|links| links.record(node, sent_at, report.map(|report| report.reachable_members)))
+        {
+            self.round_trips.record(node, round_trip);
+        }
     }
-}
 
-async fn probe(replica: Replica, node: NodeId, address: Address) {
-    let (connectivity, sent_at) = (replica.connectivity(), Instant::now());
-    let request =
-        CONNECTIVITY_PREFIX.encode(&ConnectivityRequest::Probe { can_settle: connectivity.detector().can_settle() });
-    let timeout = PROBE_TIMEOUT_MIN.max(replica.sequencer().options().rtt_max() * 4);
-    let response = connectivity.0.peers.call_node(node, &address, Method::Status, request, timeout).await;
-    let report =
-        response.map(|response| CONNECTIVITY_PREFIX.decode::<ConnectivityReport>(&response).unwrap_or_default());
-    if report.as_ref().is_ok_and(|report| report.can_settle) {
-        connectivity.detector().record_settling_peer(sent_at);
+    /// Samples connectivity to the leader and the validators. Returns `None` if this node is not expected to settle.
+    fn sample(&self) -> Option<ConnectivitySample> {
+        let (sequencer, configuration) = (&self.sequencer, self.state.configuration());
+        self.pool.set_standbys(self.standby_validators(configuration.nodes));
+        let supply = self.pool.check_supply(&configuration.validators);
+        let status = sequencer.status();
+        if !status.members.voters.contains_key(&status.id) || self.state.awaits_governors() {
+            return None;
+        }
+        let leader = status.leader.filter(|_| sequencer.has_active_leader());
+        let leader = leader.map(|it| (it.id, self.connectivity.0.links.borrow().route(it.id)));
+        Some(ConnectivitySample {
+            leader,
+            is_leader_running: sequencer.has_leader_contact_within(REPORT_LIFETIME),
+            supply,
+        })
     }
-    let round_trip = report.is_ok().then(|| sent_at.elapsed());
-    if connectivity
-        .0
-        .links
-        .send_if_modified(|links| links.record(node, sent_at, report.map(|report| report.reachable_members)))
-    {
-        replica.round_trips().record(node, round_trip);
-    }
-}
 
-/// Samples connectivity to the leader and the validators. Returns `None` if this node is not expected to settle.
-fn sample(replica: &Replica) -> Option<ConnectivitySample> {
-    let (sequencer, configuration) = (replica.sequencer(), replica.state().configuration());
-    replica.pool().set_standbys(standby_validators(replica, configuration.nodes));
-    let supply = replica.pool().check_supply(&configuration.validators);
-    let status = sequencer.status();
-    if !status.members.voters.contains_key(&status.id) || replica.state().awaits_governors() {
-        return None;
+    /// The keys and addresses of the other members, except those that do not respond.
+    fn standby_validators(&self, keys: impl IntoIterator<Item = (NodeId, Party)>) -> Vec<(Party, Address)> {
+        if is_injected(InjectedBug::NoPeerCertificates) {
+            return Vec::new();
+        }
+        let is_usable = |node: NodeId| node != self.sequencer.id() && !self.connectivity.0.links.borrow().is_down(node);
+        let usable = keys.into_iter().filter(|(node, _)| is_usable(*node));
+        usable.filter_map(|(node, key)| Some((key, self.connectivity.0.peers.address_of(node)?))).collect()
     }
-    let leader = status.leader.filter(|_| sequencer.has_active_leader());
-    let leader = leader.map(|it| (it.id, replica.connectivity().0.links.borrow().route(it.id)));
-    Some(ConnectivitySample { leader, is_leader_running: sequencer.has_leader_contact_within(REPORT_LIFETIME), supply })
-}
-
-/// The keys and addresses of the other members, except those that do not respond.
-fn standby_validators(replica: &Replica, keys: impl IntoIterator<Item = (NodeId, Party)>) -> Vec<(Party, Address)> {
-    if is_injected(InjectedBug::NoPeerCertificates) {
-        return Vec::new();
-    }
-    let is_usable = |node: NodeId| node != replica.id() && !replica.connectivity().0.links.borrow().is_down(node);
-    let usable = keys.into_iter().filter(|(node, _)| is_usable(*node));
-    usable.filter_map(|(node, key)| Some((key, replica.peers().address_of(node)?))).collect()
 }

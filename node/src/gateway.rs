@@ -325,10 +325,6 @@ impl Gateway {
         }
     }
 
-    pub(crate) fn deliveries(&self) -> &Deliveries {
-        &self.0.dependencies.deliveries
-    }
-
     pub(crate) fn window(&self) -> Window {
         *self.0.window.borrow()
     }

@@ -32,14 +32,14 @@ use tokio::time::Instant;
 use self::record::IntegrityRecord;
 use self::scrubber::ScrubProgress;
 use crate::peers::Peers;
-use crate::replica::StopReason;
+use crate::stop_reason::StopReason;
 
-pub(crate) use self::repair::open_state;
-pub(crate) use self::scheduler::schedule_repairs;
-pub use self::scrubber::ScrubOptions;
+pub(crate) use self::repair::{RepairDependencies, open_state};
+pub(crate) use self::scheduler::{SchedulerDependencies, schedule_repairs};
 pub(crate) use self::scrubber::Scrubber;
 pub(crate) use self::startup_files::StartupFiles;
 pub(crate) use self::survey::{SURVEY_PREFIX as SURVEY, SurveyRequest, respond_to_survey};
+pub use crate::replica_options::ScrubOptions;
 
 /// Shortest time between two log lines about what a repair is waiting for.
 const ACTIVITY_LOG_INTERVAL: Duration = Duration::from_secs(3);

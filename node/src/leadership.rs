@@ -16,21 +16,42 @@ mod history;
 mod successor;
 mod preference;
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use sequencer::{MemberFault, NodeId, RaftRole};
+use seams::OpaqueArc;
+use sequencer::{MemberFault, NodeId, RaftRole, Sequencer};
 use tokio::time::timeout;
 
 pub(crate) use self::demotion::Demotion;
 pub(crate) use self::history::TransferHistory;
 pub(crate) use self::successor::{OFFER_PREFIX, respond_to_offer};
 pub(crate) use self::trial::{PROGRESS_PREFIX, ProgressRequest, TRIAL_DATA_PREFIX, respond_to_progress_request};
-use crate::replica::Replica;
+use crate::connectivity::Connectivity;
+use crate::gateway::Deliveries;
+use crate::heads::HeadExchange;
+use crate::network::LinkActivity;
+use crate::peers::Peers;
 
 /// The longest time that a stopping leader spends on its handover.
 pub(crate) const SHUTDOWN_HANDOVER_TIMEOUT: Duration = Duration::from_secs(4);
 const NO_SUCCESSOR_MESSAGE: &str = "no other voter is reachable, up to date and free of corruption. Check `seriatim admin status`, or \
      choose a node with `seriatim admin transfer-leader`";
+
+/// A node's leadership state, and the parts of its replica that show whether the node can lead.
+pub(crate) struct Leadership {
+    pub(crate) sequencer: Sequencer,
+    pub(crate) peers: Peers,
+    pub(crate) connectivity: Connectivity,
+    pub(crate) heads: Arc<HeadExchange>,
+    pub(crate) deliveries: Deliveries,
+    pub(crate) link_activity: LinkActivity,
+    /// Whether this node has unresolved corruption.
+    pub(crate) has_findings: Box<dyn Fn() -> bool + Send + Sync>,
+    pub(crate) preferred_leaders: Vec<NodeId>,
+    pub(crate) transfer_history: TransferHistory,
+    pub(crate) demotion: Demotion,
+}
 
 /// Why a leader hands over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,14 +78,15 @@ impl HandoverReason {
 }
 
 /// Runs the background tasks that manage leadership. Never returns.
-pub(crate) async fn run(replica: Replica) {
-    let (history, demotion) = (replica.transfer_history().record(&replica), replica.demotion().recover(&replica));
-    futures::future::join4(history, demotion, Box::pin(monitor::run(&replica)), preference::run(&replica)).await;
+pub(crate) async fn run(leadership: OpaqueArc<Leadership>) {
+    let (history, demotion) =
+        (leadership.transfer_history.record(&leadership), leadership.demotion.recover(&leadership));
+    futures::future::join4(history, demotion, Box::pin(monitor::run(&leadership)), preference::run(&leadership)).await;
 }
 
 /// Transfers leadership to the best voter. Does nothing if this node does not lead.
-pub(crate) async fn hand_over(replica: &Replica, reason: HandoverReason) -> Result<(), MemberFault> {
-    let sequencer = replica.sequencer();
+pub(crate) async fn hand_over(leadership: &Leadership, reason: HandoverReason) -> Result<(), MemberFault> {
+    let sequencer = &leadership.sequencer;
     let status = sequencer.status();
     if status.role != RaftRole::Leader {
         return Ok(());
@@ -72,40 +94,40 @@ pub(crate) async fn hand_over(replica: &Replica, reason: HandoverReason) -> Resu
     if status.members.voters.len() == 1 {
         return Err(MemberFault::Refused("this node is the only voter".to_owned()));
     }
-    let chosen = successor::choose(replica, reason).await;
+    let chosen = successor::choose(leadership, reason).await;
     let node = chosen.ok_or_else(|| MemberFault::Refused(NO_SUCCESSOR_MESSAGE.to_owned()))?;
     tracing::info!(node, "transferring leadership {}", reason.description());
     // a membership change that cannot be committed keeps the transfer from beginning
-    let time_limit = transfer_timeout(replica);
+    let time_limit = transfer_timeout(leadership);
     let transfer = timeout(time_limit * 2, sequencer.transfer_leader(node, time_limit)).await;
     transfer.unwrap_or(Err(MemberFault::InProgress)).map(drop)
 }
 
 /// Returns how long work may wait before the leader counts as stalled. This is two election timeouts, and always longer
 /// than the leader may take to accept a bundle.
-fn stall_timeout(replica: &Replica) -> Duration {
-    (replica.sequencer().options().election_timeout_max * 2).max(Duration::from_millis(1_500))
+fn stall_timeout(leadership: &Leadership) -> Duration {
+    (leadership.sequencer.options().election_timeout_max * 2).max(Duration::from_millis(1_500))
 }
 
 /// How long a successor may take to become the leader.
-fn transfer_timeout(replica: &Replica) -> Duration {
-    (replica.sequencer().options().election_timeout_max * 2).max(Duration::from_secs(2))
+fn transfer_timeout(leadership: &Leadership) -> Duration {
+    (leadership.sequencer.options().election_timeout_max * 2).max(Duration::from_secs(2))
 }
 
 /// A warning if `--preferred-leaders` names a node that cannot lead.
-pub(crate) fn preference_warning(replica: &Replica) -> Option<String> {
-    let members = replica.sequencer().status().members;
-    let unknown = replica.preferred_leaders().iter().find(|node| members.address(**node).is_none())?;
+pub(crate) fn preference_warning(leadership: &Leadership) -> Option<String> {
+    let members = leadership.sequencer.status().members;
+    let unknown = leadership.preferred_leaders.iter().find(|node| members.address(**node).is_none())?;
     (!members.voters.is_empty()).then(|| {
         format!("--preferred-leaders lists node {unknown}, which is not a member and is ignored. Correct the list on every node")
     })
 }
 
 /// A warning if two syncs of the log do not fit into a candidate's first round of votes.
-pub(crate) fn disk_warning(replica: &Replica) -> Option<String> {
-    let options = replica.sequencer().options();
+pub(crate) fn disk_warning(leadership: &Leadership) -> Option<String> {
+    let options = leadership.sequencer.options();
     let tolerated = options.vote_time() / 2;
-    let sync = replica.sequencer().sync_time().filter(|sync| *sync > tolerated)?;
+    let sync = leadership.sequencer.sync_time().filter(|sync| *sync > tolerated)?;
     Some(format!(
         "syncs of the Raft log take {} ms, but the timers allow for {} ms, so commits and elections that need \
          this node are slow. Give it a faster disk, or reduce other load on the disk",

@@ -20,23 +20,23 @@ use state::{ArchiveConfirmation, HoldUpdate, LedgerState, StateFault};
 use storage::{LogEngine, LogMetrics, SnapshotSource, Table};
 use tokio::sync::watch;
 use tokio::time::Instant;
-use validator::{ValidatorPool, ValidatorService};
+use validator::{CertificateSupply, ValidatorPool, ValidatorService};
 
 use crate::clocks::{ClockLeap, Clocks};
 use crate::connectivity::Connectivity;
 use crate::gateway::{self, Gateway, GatewayDependencies};
 use crate::heads::{HeadDifference, HeadExchange};
 use crate::integrity::Integrity;
-use crate::leadership::{Demotion, TransferHistory};
-use crate::network::LinkActivity;
+use crate::leadership::Leadership;
 use crate::peers::Peers;
 use crate::restore_guard::RestoreObstacle;
 use crate::round_trips::RoundTrips;
-use crate::state_transfer::{Fetcher, StateTransfer};
+use crate::state_transfer::StateTransfer;
 
 pub use self::reads::{Freshness, FreshnessFault};
-pub use self::start::{ReplicaDependencies, ReplicaFault, ReplicaOptions};
-pub use self::stop::StopReason;
+pub use self::start::ReplicaDependencies;
+pub use crate::replica_options::ReplicaOptions;
+pub use crate::stop_reason::{ReplicaFault, StopReason};
 
 /// Disk usage in bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,10 +66,7 @@ struct ReplicaInner {
     validator_service: ValidatorService,
     compute: Arc<dyn Compute>,
     key: SigningKey,
-    preferred_leaders: Vec<NodeId>,
-    transfer_history: TransferHistory,
-    demotion: Demotion,
-    link_activity: LinkActivity,
+    leadership: OpaqueArc<Leadership>,
     tasks: TaskGroup,
 }
 
@@ -115,24 +112,13 @@ impl Replica {
         self.round_trips().warning(self.sequencer().options().rtt_max())
     }
 
-    pub(crate) fn preferred_leaders(&self) -> &[NodeId] {
-        &self.0.preferred_leaders
+    /// Whether enough validators are usable to certify a bundle, counting this node and its standby validators. It makes no call.
+    pub fn can_get_certificates(&self) -> bool {
+        !matches!(self.pool().supply(&self.state().configuration().validators), CertificateSupply::Insufficient { .. })
     }
 
-    pub(crate) fn transfer_history(&self) -> &TransferHistory {
-        &self.0.transfer_history
-    }
-
-    pub(crate) fn demotion(&self) -> &Demotion {
-        &self.0.demotion
-    }
-
-    pub(crate) fn link_activity(&self) -> &LinkActivity {
-        &self.0.link_activity
-    }
-
-    pub(crate) fn fetcher(&self) -> &Fetcher {
-        self.0.state_transfer.fetcher()
+    pub(crate) fn leadership(&self) -> &Leadership {
+        &self.0.leadership
     }
 
     /// Why this node accepts no writes, if it was restored and may not be the only restore.

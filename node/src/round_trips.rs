@@ -1,4 +1,4 @@
-//! The round-trip time (RTT) to every other member, as measured by the probes of [`crate::paths`].
+//! The round-trip time (RTT) to every other member, as measured by the probes of [`crate::connectivity`].
 //!
 //! The RTT is the minimum of the recent probes, so that queueing and CPU load do not count as distance.
 

@@ -32,9 +32,8 @@ pub(crate) use self::download::FetchFault;
 pub(crate) use self::fetch::{FetchGoal, FetchProgress, Fetcher, LocatedState};
 pub use self::messages::GOVERNED_QUERY;
 pub(crate) use self::messages::{STATE_TRANSFER_PREFIX as STATE_TRANSFER, StateRequest};
-use crate::integrity::Integrity;
 use crate::peers::Peers;
-use crate::replica::StopReason;
+use crate::stop_reason::StopReason;
 
 /// The number of members that must co-sign a state, so that one stolen key is not enough.
 pub(crate) const COSIGNERS_MIN: usize = 2;
@@ -42,7 +41,8 @@ pub(crate) const COSIGNERS_MIN: usize = 2;
 /// The dependencies of [`StateTransfer`].
 pub(crate) struct StateTransferDependencies {
     pub(crate) fetcher: Fetcher,
-    pub(crate) integrity: Integrity,
+    /// Whether this node's tables are known to be corrupt, and so must not be served.
+    pub(crate) has_corrupt_tables: Box<dyn Fn() -> bool + Send + Sync>,
     pub(crate) key: SigningKey,
     pub(crate) sequencer: Sequencer,
     pub(crate) state: Arc<LedgerState>,

@@ -266,7 +266,9 @@ async fn remote_leader(sequencer: &Sequencer) -> Result<Option<Leader>, Problem>
 
 /// Transfers leadership, so that the next leader can remove this node.
 async fn step_down(replica: &Replica) -> Result<ChangeResult, Problem> {
-    hand_over(replica, HandoverReason::Removal).await.map_err(|fault| faults::from_member_fault(&fault))?;
+    hand_over(replica.leadership(), HandoverReason::Removal)
+        .await
+        .map_err(|fault| faults::from_member_fault(&fault))?;
     remote_leader(replica.sequencer())
         .await?
         .map(ChangeResult::Redirect)

@@ -90,9 +90,10 @@ impl Api {
         check_connectivity(replica, report);
         report.add_warning("outdated_validators", replica.and_then(outdated_validators_message));
         report.add_warning("high_rtt", replica.and_then(Replica::round_trip_warning));
-        report.add_warning("slow_disk", replica.and_then(crate::leadership::disk_warning));
-        report.add_warning("leader_demoted", replica.and_then(|replica| replica.demotion().warning()));
-        report.add_warning("unknown_preferred_leader", replica.and_then(crate::leadership::preference_warning));
+        let leadership = replica.map(Replica::leadership);
+        report.add_warning("slow_disk", leadership.and_then(crate::leadership::disk_warning));
+        report.add_warning("leader_demoted", leadership.and_then(|leadership| leadership.demotion.warning()));
+        report.add_warning("unknown_preferred_leader", leadership.and_then(crate::leadership::preference_warning));
         let restore = replica.and_then(Replica::restore_obstacle);
         let message = |is_checking| restore.as_ref().filter(|it| (**it == RestoreObstacle::Checking) == is_checking);
         report.add_not_ready("checking_restore", message(true).map(ToString::to_string));

@@ -1,4 +1,4 @@
-//! Responds to [handshakes](crate::greeting), and forwards all other internal calls to the replica.
+//! Responds to [handshakes](crate::handshake), and forwards all other internal calls to the replica.
 
 use std::time::Duration;
 

@@ -16,10 +16,10 @@ use bytes::Bytes;
 use futures::FutureExt;
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::Limits;
-use seams::{BoxFuture, CallError, Method, offload};
+use seams::{BoxFuture, CallError, Compute, Entropy, Method, Transport, offload};
 use sequencer::{Applied, LogExtent, Members, align_log};
 use state::{LedgerState, StateFault};
-use storage::{DataKind, KvStore, SnapshotSource, StorageFault};
+use storage::{DataKind, KvStore, LogEngine, SnapshotSource, StorageFault};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -29,8 +29,9 @@ use super::survey::{Survey, SurveyRequest};
 use super::{Integrity, RepairMode};
 use crate::peer_request::PeerRequest;
 use crate::peers::{AppliedCluster, Peers};
-use crate::replica::{ReplicaDependencies, ReplicaFault, ReplicaOptions};
+use crate::replica_options::ReplicaOptions;
 use crate::state_transfer::{FetchFault, FetchGoal, FetchProgress, Fetcher, LocatedState};
+use crate::stop_reason::ReplicaFault;
 
 pub(super) const NO_SOURCE_MESSAGE: &str = "No peer with healthy and recent tables is reachable, and no file has been deleted. Start the other members, \
      or add them to --members. If none is left, keep the data directory and restore a backup \
@@ -46,12 +47,21 @@ const LOCAL_FALLBACK_DELAY: Duration = Duration::from_secs(3);
 const PLANNED_REPAIR_WAIT_MAX: Duration = Duration::from_secs(5);
 const COPY_CHUNK_BYTES: usize = 1 << 20;
 
+/// The dependencies of [`open_state`].
+pub(crate) struct RepairDependencies {
+    pub(crate) integrity: Integrity,
+    pub(crate) transport: Arc<dyn Transport>,
+    pub(crate) entropy: Arc<dyn Entropy>,
+    pub(crate) log: Arc<dyn LogEngine>,
+    pub(crate) compute: Arc<dyn Compute>,
+}
+
 /// Opens a replica's tables and ledger state, after running any pending repair.
 pub(crate) async fn open_state(
     options: &ReplicaOptions,
-    dependencies: &ReplicaDependencies,
+    dependencies: &RepairDependencies,
 ) -> Result<(Arc<dyn KvStore>, LedgerState), ReplicaFault> {
-    let ReplicaDependencies { integrity, compute, log, .. } = dependencies;
+    let RepairDependencies { integrity, compute, log, .. } = dependencies;
     let is_repaired = Box::pin(repair_if_due(options, dependencies)).await?;
     let identity = options.identity;
     let opened = integrity.offload(&**compute, move |integrity| {
@@ -97,7 +107,7 @@ fn snapshot_end_index(snapshot: &dyn SnapshotSource) -> u64 {
 }
 
 /// Runs the pending repair, if any. Returns whether the tables were replaced.
-async fn repair_if_due(options: &ReplicaOptions, dependencies: &ReplicaDependencies) -> Result<bool, ReplicaFault> {
+async fn repair_if_due(options: &ReplicaOptions, dependencies: &RepairDependencies) -> Result<bool, ReplicaFault> {
     let integrity = &dependencies.integrity;
     // a scrub may have cleared the finding while the replica was stopping
     if !integrity.has_corrupt_tables() {
@@ -140,7 +150,7 @@ struct StagedTables {
 
 struct Repair<'a> {
     options: &'a ReplicaOptions,
-    dependencies: &'a ReplicaDependencies,
+    dependencies: &'a RepairDependencies,
     mode: RepairMode,
     peers: Peers,
     fetcher: Fetcher,
@@ -151,18 +161,19 @@ struct Repair<'a> {
 impl<'a> Repair<'a> {
     async fn begin(
         options: &'a ReplicaOptions,
-        dependencies: &'a ReplicaDependencies,
+        dependencies: &'a RepairDependencies,
         mode: RepairMode,
     ) -> Result<Self, ReplicaFault> {
-        let integrity = &dependencies.integrity;
-        integrity.offload(&*dependencies.compute, Integrity::save).await.map_err(StateFault::Storage)?;
+        let RepairDependencies { integrity, transport, entropy, log, compute } = dependencies;
+        integrity.offload(&**compute, Integrity::save).await.map_err(StateFault::Storage)?;
         let cluster = integrity.stored_cluster().unwrap_or_else(|| AppliedCluster::genesis(&options.identity));
         let applied_end = if is_injected(InjectedBug::RepairHidesRollback) { u64::MAX } else { 0 };
-        let peers = dependencies.start_peers(options, watch::channel(Arc::new(cluster)).1, applied_end).await?;
-        let log_begin = LogExtent::read(&*dependencies.log)?.begin;
+        let peers =
+            options.start_peers(transport, entropy, log, watch::channel(Arc::new(cluster)).1, applied_end).await?;
+        let log_begin = LogExtent::read(&**log)?.begin;
         let log_begin = if is_injected(InjectedBug::RepairFromStaleSource) { log_begin.min(1) } else { log_begin };
         integrity.state().repair_peers = Some(peers.clone());
-        let fetcher = Fetcher::new(options, peers.clone(), Arc::clone(&dependencies.compute));
+        let fetcher = Fetcher::new(options, peers.clone(), Arc::clone(compute));
         Ok(Self { options, dependencies, mode, peers, fetcher, log_begin })
     }
 
@@ -260,7 +271,7 @@ impl<'a> Repair<'a> {
 
     /// Builds the staged store from the local log or a local snapshot. Returns `None` if neither is usable.
     async fn stage_from_local_disk(&self) -> Result<Option<StagedTables>, StateFault> {
-        let ReplicaDependencies { integrity, compute, .. } = self.dependencies;
+        let RepairDependencies { integrity, compute, .. } = self.dependencies;
         if self.log_begin == 0 {
             tracing::info!("rebuilding the tables from this node's complete log");
             return self.empty_state().await.map(|_| Some(StagedTables { end_index: 0 }));

@@ -4,16 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use injected_bugs::{InjectedBug, is_injected};
-use seams::{Entropy, next_u64};
-use sequencer::NodeId;
+use seams::{Entropy, OpaqueArc, next_u64};
+use sequencer::{NodeId, Sequencer};
+use state::LedgerState;
 use tokio::time::{Instant, sleep};
 
 use super::repair::{NO_SOURCE_MESSAGE, locate_source_state};
 use super::survey::{PeerReport, Survey, SurveyRequest};
 use super::{Integrity, RepairMode};
-use crate::leadership::{HandoverReason, hand_over};
-use crate::replica::Replica;
-use crate::state_transfer::{COSIGNERS_MIN, FetchProgress};
+use crate::leadership::{HandoverReason, Leadership, hand_over};
+use crate::peers::Peers;
+use crate::state_transfer::{COSIGNERS_MIN, FetchProgress, StateTransfer};
 
 const NO_SPARE_VOTER_MESSAGE: &str = "The cluster has no quorum without this node. Restart the node to repair it, which pauses the cluster. If it \
      finds no healthy copy, restore a backup (docs/runbooks/backup-and-restore.md)";
@@ -31,9 +32,20 @@ impl Integrity {
     }
 }
 
+/// The dependencies of [`schedule_repairs`].
+pub(crate) struct SchedulerDependencies {
+    pub(crate) integrity: Integrity,
+    pub(crate) sequencer: Sequencer,
+    pub(crate) peers: Peers,
+    pub(crate) state: Arc<LedgerState>,
+    pub(crate) state_transfer: Arc<StateTransfer>,
+    pub(crate) leadership: OpaqueArc<Leadership>,
+    pub(crate) entropy: Arc<dyn Entropy>,
+}
+
 /// Returns when the replica has to stop for a planned repair.
-pub(crate) async fn schedule_repairs(replica: Replica, entropy: Arc<dyn Entropy>) {
-    let integrity = replica.integrity();
+pub(crate) async fn schedule_repairs(dependencies: SchedulerDependencies) {
+    let SchedulerDependencies { integrity, sequencer, peers, entropy, .. } = &dependencies;
     let doublings = integrity.state().abandoned_repairs.checked_sub(1).map(|count| count.min(BACKOFF_DOUBLINGS_MAX));
     let not_before = Instant::now() + doublings.map_or(Duration::ZERO, |doublings| BACKOFF * (1 << doublings));
     let quorum = loop {
@@ -42,21 +54,21 @@ pub(crate) async fn schedule_repairs(replica: Replica, entropy: Arc<dyn Entropy>
             integrity.0.corruption_found.notified().await;
         }
         // a peer keeps up if it has this entry after the pause
-        let committed = replica.sequencer().status().committed.map(|id| id.index);
-        sleep(Duration::from_millis(ROUND_PAUSE_MS + next_u64(&*entropy) % ROUND_PAUSE_MS)).await;
-        let round = SchedulingRound { replica: &replica, committed };
+        let committed = sequencer.status().committed.map(|id| id.index);
+        sleep(Duration::from_millis(ROUND_PAUSE_MS + next_u64(&**entropy) % ROUND_PAUSE_MS)).await;
+        let round = SchedulingRound { dependencies: &dependencies, committed };
         round.transfer_leadership(HandoverReason::Corruption).await;
         if !integrity.has_corrupt_tables() || Instant::now() < not_before {
             continue;
         }
-        let survey = Survey::conduct(replica.peers(), SurveyRequest::Report).await;
+        let survey = Survey::conduct(peers, SurveyRequest::Report).await;
         match round.prepare(&survey).await {
             Ok(quorum) if integrity.has_corrupt_tables() => break quorum,
             Ok(_) => {}
             Err(obstacle) => integrity.set_activity(obstacle),
         }
     };
-    let others = quorum.healthy_voters.iter().filter(|node| **node != replica.id()).count();
+    let others = quorum.healthy_voters.iter().filter(|node| **node != sequencer.id()).count();
     assert!(
         others * 2 > quorum.voter_count || is_injected(InjectedBug::RepairIgnoresQuorum),
         "a node that can still apply entries stops voting only while the others have a quorum"
@@ -72,7 +84,7 @@ struct RemainingQuorum {
 }
 
 struct SchedulingRound<'a> {
-    replica: &'a Replica,
+    dependencies: &'a SchedulerDependencies,
     committed: Option<u64>,
 }
 
@@ -80,9 +92,10 @@ impl SchedulingRound<'_> {
     /// Checks the preconditions for a repair, acquires the lease and hands over leadership. The error says why the node
     /// cannot stop yet.
     async fn prepare(&self, survey: &Survey) -> Result<RemainingQuorum, String> {
-        let (integrity, peers, local_id) = (self.replica.integrity(), self.replica.peers(), self.replica.id());
+        let SchedulerDependencies { integrity, sequencer, peers, .. } = self.dependencies;
+        let local_id = sequencer.id();
         integrity.require_repairable()?;
-        let voters = &self.replica.sequencer().status().members.voters;
+        let voters = &sequencer.status().members.voters;
         if voters.len() < 3 && voters.contains_key(&local_id) {
             return Err(NO_SPARE_VOTER_MESSAGE.to_owned());
         }
@@ -110,15 +123,20 @@ impl SchedulingRound<'_> {
 
     async fn require_source(&self, survey: &Survey) -> Result<(), String> {
         // a log that was never purged can be replayed
-        let Some(purged) = self.replica.sequencer().status().purged else { return Ok(()) };
-        let needed = if self.replica.state().governed_settings().is_some() { COSIGNERS_MIN } else { 1 };
+        let Some(purged) = self.dependencies.sequencer.status().purged else { return Ok(()) };
+        let needed = if self.dependencies.state.governed_settings().is_some() { COSIGNERS_MIN } else { 1 };
         match survey.sources(purged + 1).count() {
             sources if sources >= needed || is_injected(InjectedBug::RepairWithoutSource) => Ok(()),
             0 => Err(NO_SOURCE_MESSAGE.to_owned()),
             // succeeds with the right --accept-state, and otherwise names the hash to check
-            _ => locate_source_state(self.replica.fetcher(), survey, purged + 1, &mut FetchProgress::default())
-                .await
-                .map(drop),
+            _ => locate_source_state(
+                self.dependencies.state_transfer.fetcher(),
+                survey,
+                purged + 1,
+                &mut FetchProgress::default(),
+            )
+            .await
+            .map(drop),
         }
     }
 
@@ -128,7 +146,7 @@ impl SchedulingRound<'_> {
         survey: &Survey,
         condition: impl Fn(&PeerReport) -> bool,
     ) -> Result<RemainingQuorum, String> {
-        let members = self.replica.sequencer().status().members;
+        let members = self.dependencies.sequencer.status().members;
         let keeps_up = |report: &PeerReport| report.has_leader && Some(report.applied_end) > self.committed;
         let voters = survey.reports().filter(|(node, _)| members.voters.contains_key(node));
         let healthy_voters: Vec<_> =
@@ -146,6 +164,6 @@ impl SchedulingRound<'_> {
 
     /// Hands over leadership. Returns false if this node is still the leader.
     async fn transfer_leadership(&self, reason: HandoverReason) -> bool {
-        is_injected(InjectedBug::CorruptLeaderStays) || hand_over(self.replica, reason).await.is_ok()
+        is_injected(InjectedBug::CorruptLeaderStays) || hand_over(&self.dependencies.leadership, reason).await.is_ok()
     }
 }

@@ -1,6 +1,5 @@
 //! Reads everything that a node stores at a limited rate, so that corruption is found while the peers still have good copies.
 
-use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +11,7 @@ use storage::{DataKind, KvStore, LogEngine, ScrubItem, StorageFault};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::Integrity;
+use crate::replica_options::ScrubOptions;
 
 /// After a scrub pass, the scrubber pauses for this multiple of the pass's duration. A small ledger is therefore
 /// checked often, with the same small share of disk bandwidth as a large ledger.
@@ -20,23 +20,6 @@ const PAUSE_FACTOR: u32 = 20;
 const PAUSE_MIN: Duration = Duration::from_secs(30);
 /// How often the scrub cursor is saved to disk.
 const CURSOR_SAVE_INTERVAL: Duration = Duration::from_secs(60);
-
-/// The rate limit and schedule of the scrubber.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ScrubOptions {
-    /// The limit of the read rate.
-    pub bytes_per_second: NonZeroU64,
-    /// The longest time between the starts of two passes. With `None`, passes run only on request.
-    pub interval: Option<Duration>,
-}
-
-impl Default for ScrubOptions {
-    /// The rate is an eighth of what an entry-level cloud volume offers, and covers 1.3 TiB a day.
-    fn default() -> Self {
-        let bytes_per_second = const { NonZeroU64::new(16 << 20).expect("it is not zero") };
-        Self { bytes_per_second, interval: Some(Duration::from_secs(24 * 3_600)) }
-    }
-}
 
 #[derive(Debug, Default)]
 pub(super) struct ScrubProgress {

@@ -13,14 +13,14 @@ use futures::future::join_all;
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::Party;
 use seams::{Address, Method, Transport};
-use sequencer::{NodeId, RaftRole};
+use sequencer::{NodeId, RaftRole, Sequencer};
 use state::Incarnation;
 use tokio::time::Instant;
 
 use super::Integrity;
+use crate::heads::HeadExchange;
 use crate::message_prefix::MessagePrefix;
 use crate::peers::Peers;
-use crate::replica::Replica;
 
 pub(crate) const SURVEY_PREFIX: MessagePrefix = MessagePrefix(b"\xffrepair\xff\x01");
 /// How long a peer may take to respond.
@@ -135,11 +135,18 @@ impl Integrity {
     }
 }
 
-pub(crate) async fn respond_to_survey(replica: &Replica, request: SurveyRequest) -> Bytes {
-    let (integrity, sequencer, peers) = (replica.integrity(), replica.sequencer(), replica.peers());
+/// Responds to a survey. `ledger_bytes` measures the ledger on disk, and is awaited only to retain log entries.
+pub(crate) async fn respond_to_survey(
+    integrity: &Integrity,
+    sequencer: &Sequencer,
+    peers: &Peers,
+    heads: &HeadExchange,
+    ledger_bytes: impl Future<Output = u64>,
+    request: SurveyRequest,
+) -> Bytes {
     let (status, applied) = (sequencer.status(), peers.applied());
     if let (SurveyRequest::Acquire(node), RaftRole::Leader) = (request, status.role) {
-        sequencer.retain_log_for(node, 0, replica.disk_usage().await.map_or(0, |usage| usage.ledger));
+        sequencer.retain_log_for(node, 0, ledger_bytes.await);
     }
     let addresses = status.members.all().filter_map(|(node, _)| Some((node, peers.address_of(node)?.to_string())));
     let is_running = sequencer.fatal().borrow().is_none() && !integrity.is_repairing();
@@ -150,7 +157,7 @@ pub(crate) async fn respond_to_survey(replica: &Replica, request: SurveyRequest)
         can_supply_tables: is_running
             && status.members.voters.contains_key(&status.id)
             && !integrity.has_corrupt_tables()
-            && replica.head_difference().is_none_or(|difference| !difference.is_undecided),
+            && heads.difference().is_none_or(|difference| !difference.is_undecided),
         has_findings: integrity.has_findings(),
         has_governors: applied.governance.settings.has_governors(),
         applied_end: status.applied.map_or(0, |id| id.index + 1),

@@ -11,8 +11,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::decision::TrialPlan;
-use super::trial;
-use crate::replica::Replica;
+use super::{Leadership, trial};
 
 /// The time before the first attempt to recover. It is four times as long after each further demotion, up to the maximum.
 const RECOVERY_DELAY_INITIAL: Duration = Duration::from_secs(5);
@@ -32,9 +31,9 @@ impl Demotion {
         self.0.borrow().is_some()
     }
 
-    pub(super) fn set(&self, replica: &Replica, plan: Option<TrialPlan>) {
+    pub(super) fn set(&self, leadership: &Leadership, plan: Option<TrialPlan>) {
         let plan = plan.filter(|_| !is_injected(InjectedBug::FailedLeaderReturns));
-        replica.sequencer().set_last_resort(plan.is_some());
+        leadership.sequencer.set_last_resort(plan.is_some());
         self.0.send_replace(plan);
     }
 
@@ -48,27 +47,27 @@ impl Demotion {
     }
 
     /// Ends each demotion once the node has recovered. Never returns.
-    pub(super) async fn recover(&self, replica: &Replica) {
+    pub(super) async fn recover(&self, leadership: &Leadership) {
         let (mut plans, mut wait, mut recovered_at) = (self.0.subscribe(), RECOVERY_DELAY_INITIAL, Instant::now());
         while plans.wait_for(Option::is_some).await.is_ok() {
             if recovered_at.elapsed() > BACKOFF_RESET_PERIOD {
                 wait = RECOVERY_DELAY_INITIAL;
             }
             sleep(wait).await;
-            while self.has_recovered(replica).await != Some(true) {
+            while self.has_recovered(leadership).await != Some(true) {
                 sleep(RETRY_INTERVAL).await;
             }
-            self.set(replica, None);
+            self.set(leadership, None);
             (wait, recovered_at) = (RECOVERY_DELAY_MAX.min(wait * 4), Instant::now());
         }
     }
 
-    async fn has_recovered(&self, replica: &Replica) -> Option<bool> {
+    async fn has_recovered(&self, leadership: &Leadership) -> Option<bool> {
         let plan = (*self.0.borrow())?;
-        let results = trial::run(replica, plan).await;
-        let status = replica.sequencer().status();
+        let results = trial::run(leadership, plan).await;
+        let status = leadership.sequencer.status();
         // A successor that has committed nothing may share the fault.
-        let has_leader = replica.sequencer().has_active_leader() && status.committed?.term == status.term;
+        let has_leader = leadership.sequencer.has_active_leader() && status.committed?.term == status.term;
         Some(has_leader && results.reachable_voter_count(status.id) * 2 > status.members.voters.len())
     }
 }

@@ -9,8 +9,7 @@ use seams::sync::Mutex;
 use sequencer::NodeId;
 use tokio::time::{Instant, timeout};
 
-use super::transfer_timeout;
-use crate::replica::Replica;
+use super::{Leadership, transfer_timeout};
 
 /// A back-off doubles with each consecutive failure, this many times at most.
 const BACKOFF_DOUBLINGS_MAX: u32 = 5;
@@ -28,15 +27,18 @@ impl TransferHistory {
     }
 
     /// Records the outcome of each leadership transfer that this node starts or learns of. Never returns.
-    pub(super) async fn record(&self, replica: &Replica) {
-        let (mut targets, mut leadership) =
-            (replica.sequencer().watch_transfers(), replica.sequencer().watch_leadership());
+    pub(super) async fn record(&self, leadership: &Leadership) {
+        let (mut targets, mut leader_changes) =
+            (leadership.sequencer.watch_transfers(), leadership.sequencer.watch_leadership());
         while targets.changed().await.is_ok() {
             let Some(node) = *targets.borrow_and_update() else { continue };
             // the transfer counts as failed until it has succeeded, so that a new leader does not repeat it at once
             let previous_failures = self.failures().get(&node).map_or(0, |(count, _)| *count);
             self.failures().insert(node, (previous_failures.saturating_add(1), Instant::now()));
-            if timeout(transfer_timeout(replica), leadership.wait_for(|now| now.leader == Some(node))).await.is_ok() {
+            if timeout(transfer_timeout(leadership), leader_changes.wait_for(|now| now.leader == Some(node)))
+                .await
+                .is_ok()
+            {
                 self.failures().remove(&node);
             }
         }

@@ -15,10 +15,9 @@ use tokio::time::{Instant, sleep};
 use super::decision::{
     FollowerObservation, LeaderAction, LeaderObservations, PendingWork, TRIAL_BYTES_MAX, TrialPlan, decide,
 };
-use super::stall_timeout;
 use super::trial::{self, WaitReport};
+use super::{Leadership, stall_timeout};
 use crate::network::shared_link_transfer_time;
-use crate::replica::Replica;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 /// The maximum number of retained samples with uncommitted entries, which covers several minutes.
@@ -29,41 +28,43 @@ const DEPOSED_INTERVAL_MIN: Duration = Duration::from_secs(60);
 type WaitReports = watch::Sender<BTreeMap<NodeId, WaitReport>>;
 
 /// Monitors each term in which this node leads. Returns when the sequencer stops.
-pub(super) async fn run(replica: &Replica) {
-    let mut leadership = replica.sequencer().watch_leadership();
+pub(super) async fn run(leadership: &Leadership) {
+    let mut leader_changes = leadership.sequencer.watch_leadership();
     let mut deposed_at = None::<Instant>;
-    while let Ok(began) = leadership.wait_for(|now| now.role == RaftRole::Leader).await.map(|now| *now) {
+    while let Ok(began) = leader_changes.wait_for(|now| now.role == RaftRole::Leader).await.map(|now| *now) {
         let (reports, observations) = (WaitReports::default(), watch::Sender::default());
-        let transfers = replica.sequencer().watch_transfers();
+        let transfers = leadership.sequencer.watch_transfers();
         // everything that is dropped here belongs to the term that has ended
         tokio::select! {
             biased;
-            _ = leadership.wait_for(|now| *now != began) => {}
-            () = poll_followers(replica, &reports) => {}
-            () = sample(replica, &reports, &observations) => {}
-            () = supervise(replica, began.term, &observations) => {}
+            _ = leader_changes.wait_for(|now| *now != began) => {}
+            () = poll_followers(leadership, &reports) => {}
+            () = sample(leadership, &reports, &observations) => {}
+            () = supervise(leadership, began.term, &observations) => {}
         }
         // a node that repeatedly loses and regains leadership would prevent a stable term
         let was_deposed = transfers.has_changed().is_ok_and(|has_handed_over| !has_handed_over);
         if was_deposed && deposed_at.replace(Instant::now()).is_some_and(|at| at.elapsed() < DEPOSED_INTERVAL_MIN) {
-            replica.demotion().set(replica, Some(TrialPlan { bytes: 0, time_limit: stall_timeout(replica) * 2 }));
+            leadership
+                .demotion
+                .set(leadership, Some(TrialPlan { bytes: 0, time_limit: stall_timeout(leadership) * 2 }));
         }
         sleep(SAMPLE_INTERVAL).await;
     }
 }
 
 /// Runs a replication trial whenever the leader stalls, and steps down if another voter would do better. Never returns.
-async fn supervise(replica: &Replica, term: u64, observations: &watch::Sender<LeaderObservations>) {
+async fn supervise(leadership: &Leadership, term: u64, observations: &watch::Sender<LeaderObservations>) {
     let mut samples = observations.subscribe();
     while samples.changed().await.is_ok() {
         let LeaderAction::RunTrial(plan) = decide(&samples.borrow()) else { continue };
-        let trial = Some(trial::run(replica, plan).await);
+        let trial = Some(trial::run(leadership, plan).await);
         // a stall that all nodes shared may have ended during the trial
         sleep(SAMPLE_INTERVAL * 2).await;
         let observed = LeaderObservations { trial, ..samples.borrow().clone() };
         tracing::debug!(?plan, ?observed, "the voters have run a trial");
         if let LeaderAction::HandOver(successor) = decide(&observed) {
-            step_down(replica, term, successor, plan, observed.longest_wait()).await;
+            step_down(leadership, term, successor, plan, observed.longest_wait()).await;
             break;
         }
         // the pause is short after a trial without data, which hardly competes with replication
@@ -72,27 +73,27 @@ async fn supervise(replica: &Replica, term: u64, observations: &watch::Sender<Le
     std::future::pending().await
 }
 
-async fn step_down(replica: &Replica, term: u64, successor: NodeId, plan: TrialPlan, wait: PendingWork) {
+async fn step_down(leadership: &Leadership, term: u64, successor: NodeId, plan: TrialPlan, wait: PendingWork) {
     tracing::warn!(
         successor,
         "giving up leadership, because work has waited for {:.1?} and another voter can commit it",
         wait.time
     );
-    let time_limit = plan.time_limit.max(replica.sequencer().options().vote_time());
-    replica.demotion().set(replica, Some(TrialPlan { time_limit, ..plan }));
-    replica.sequencer().resign(term, successor).await;
+    let time_limit = plan.time_limit.max(leadership.sequencer.options().vote_time());
+    leadership.demotion.set(leadership, Some(TrialPlan { time_limit, ..plan }));
+    leadership.sequencer.resign(term, successor).await;
 }
 
 /// Polls each voter independently for its delivery delays. Never returns.
-async fn poll_followers(replica: &Replica, reports: &WaitReports) {
+async fn poll_followers(leadership: &Leadership, reports: &WaitReports) {
     loop {
-        let members = replica.sequencer().status().members;
+        let members = leadership.sequencer.status().members;
         let poll = async |node: NodeId| {
-            while replica.sequencer().watch().borrow().members == members {
-                let report = if node == replica.id() {
+            while leadership.sequencer.watch().borrow().members == members {
+                let report = if node == leadership.sequencer.id() {
                     None
                 } else {
-                    WaitReport::fetch(replica, node, stall_timeout(replica)).await
+                    WaitReport::fetch(leadership, node, stall_timeout(leadership)).await
                 };
                 reports.send_modify(|reports| {
                     reports.remove(&node);
@@ -108,12 +109,12 @@ async fn poll_followers(replica: &Replica, reports: &WaitReports) {
 }
 
 /// Publishes the leader's observations at every sample interval. Never returns.
-async fn sample(replica: &Replica, reports: &WaitReports, observations: &watch::Sender<LeaderObservations>) {
+async fn sample(leadership: &Leadership, reports: &WaitReports, observations: &watch::Sender<LeaderObservations>) {
     let (mut log, mut catch_ups) = (LogProgress::default(), BTreeMap::<NodeId, CatchUpProgress>::new());
     loop {
         sleep(SAMPLE_INTERVAL).await;
-        let status = replica.sequencer().status();
-        let leader_wait = log.sample(&status, replica.sequencer().backlog());
+        let status = leadership.sequencer.status();
+        let leader_wait = log.sample(&status, leadership.sequencer.backlog());
         // this leader is not responsible for the time before its term
         let clamp_to_term = |ms: u32| Duration::from_millis(ms.into()).min(log.now);
         let undelivered = |report: &WaitReport| PendingWork {
@@ -123,11 +124,12 @@ async fn sample(replica: &Replica, reports: &WaitReports, observations: &watch::
         let follower = |(node, report): (&NodeId, &WaitReport)| {
             let (disconnected, replicated) =
                 (clamp_to_term(report.disconnected_ms), status.replicated.get(node).copied().flatten());
-            let snapshot = replica.sequencer().snapshot_progress(*node, stall_timeout(replica));
+            let snapshot = leadership.sequencer.snapshot_progress(*node, stall_timeout(leadership));
             let advanced_at = catch_ups.entry(*node).or_default().sample(&log, replicated, snapshot);
             let is_unchecked = is_injected(InjectedBug::SharedFaultDeposesLeader);
             let needs_snapshot = snapshot != SnapshotProgress::NotNeeded && !is_unchecked;
-            let is_catching_up = advanced_at.is_some_and(|at| log.now < at + stall_timeout(replica)) && !is_unchecked;
+            let is_catching_up =
+                advanced_at.is_some_and(|at| log.now < at + stall_timeout(leadership)) && !is_unchecked;
             (
                 *node,
                 FollowerObservation {
@@ -139,7 +141,7 @@ async fn sample(replica: &Replica, reports: &WaitReports, observations: &watch::
                 },
             )
         };
-        let report = WaitReport::measure(replica, status.id);
+        let report = WaitReport::measure(leadership, status.id);
         // a leader that commits promptly is busy, but not congested
         let is_congested =
             (report.is_sending && !leader_wait.time.is_zero()) || reports.borrow().values().any(|it| it.is_sending);
@@ -147,8 +149,8 @@ async fn sample(replica: &Replica, reports: &WaitReports, observations: &watch::
             is_congested,
             leader: status.id,
             voter_count: status.members.voters.len(),
-            preferred_leaders: replica.preferred_leaders().to_vec(),
-            stall_timeout: stall_timeout(replica),
+            preferred_leaders: leadership.preferred_leaders.clone(),
+            stall_timeout: stall_timeout(leadership),
             leader_wait: leader_wait.max(undelivered(&report)),
             since_last_commit: log.now.saturating_sub(log.committed_at),
             followers: reports.borrow().iter().map(follower).collect(),

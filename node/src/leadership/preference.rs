@@ -11,8 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::decision::TrialPlan;
 use super::successor::{Fitness, assess_fitness};
-use super::{HandoverReason, hand_over, stall_timeout, trial};
-use crate::replica::Replica;
+use super::{HandoverReason, Leadership, hand_over, stall_timeout, trial};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Consecutive checks before the first handover to a preferred voter.
@@ -46,16 +45,16 @@ fn update_streak(streak: &mut u32, continues: bool) -> u32 {
 }
 
 /// Hands over leadership whenever a more preferred voter has been healthy for long enough. Never returns.
-pub(super) async fn run(replica: &Replica) {
+pub(super) async fn run(leadership: &Leadership) {
     let (mut streaks, mut doublings, mut handed_over_at) = (Streaks::default(), 0, Instant::now());
     loop {
-        let before = replica.sequencer().status();
+        let before = leadership.sequencer.status();
         sleep(CHECK_INTERVAL).await;
         if handed_over_at.elapsed() > BACKOFF_RESET_PERIOD {
             doublings = 0;
         }
-        let Some(reason) = streaks.check(replica, &before, doublings).await else { continue };
-        match hand_over(replica, reason).await {
+        let Some(reason) = streaks.check(leadership, &before, doublings).await else { continue };
+        match hand_over(leadership, reason).await {
             Err(MemberFault::Refused(_)) => continue,
             Err(fault) => tracing::warn!(%fault, "leadership was not transferred; retrying later"),
             Ok(()) => {}
@@ -68,8 +67,8 @@ pub(super) async fn run(replica: &Replica) {
 impl Streaks {
     /// Checks the preferred voters, and returns a reason to hand over if one is ready. `before` is the status one
     /// interval ago.
-    async fn check(&mut self, replica: &Replica, before: &Status, doublings: u32) -> Option<HandoverReason> {
-        let now = replica.sequencer().status();
+    async fn check(&mut self, leadership: &Leadership, before: &Status, doublings: u32) -> Option<HandoverReason> {
+        let now = leadership.sequencer.status();
         if now.role != RaftRole::Leader || !now.members.committed || now.members.changing {
             *self = Self::default();
             return None;
@@ -77,9 +76,9 @@ impl Streaks {
         let committed = before.committed.map(|id| id.index);
         let required =
             if is_injected(InjectedBug::PreferenceWithoutDelay) { 1 } else { CONSECUTIVE_CHECKS_MIN << doublings };
-        for &node in replica.preferred_leaders().iter().take_while(|node| **node != now.id) {
-            if self.voters.entry(node).or_default().check(replica, node, committed).await >= required {
-                if passes_trial(replica, node).await {
+        for &node in leadership.preferred_leaders.iter().take_while(|node| **node != now.id) {
+            if self.voters.entry(node).or_default().check(leadership, node, committed).await >= required {
+                if passes_trial(leadership, node).await {
                     return Some(HandoverReason::Preference(node));
                 }
                 tracing::warn!(
@@ -94,28 +93,31 @@ impl Streaks {
 
 /// Whether `node` can exchange data with a majority. Accepting an offer does not prove this, because offers are small
 /// and a restart clears a node's demotion. A voter of release 0.4.0 reports no result, and is accepted.
-async fn passes_trial(replica: &Replica, node: NodeId) -> bool {
+async fn passes_trial(leadership: &Leadership, node: NodeId) -> bool {
     if is_injected(InjectedBug::FailedLeaderReturns) {
         return true;
     }
-    let results = trial::run(replica, TrialPlan { bytes: TRIAL_BYTES, time_limit: stall_timeout(replica) }).await;
+    let results = trial::run(leadership, TrialPlan { bytes: TRIAL_BYTES, time_limit: stall_timeout(leadership) }).await;
     !results.0.contains_key(&node)
-        || results.reachable_voter_count(node) * 2 > replica.sequencer().status().members.voters.len()
+        || results.reachable_voter_count(node) * 2 > leadership.sequencer.status().members.voters.len()
 }
 
 impl VoterStreaks {
     /// Checks a preferred voter, and returns the number of consecutive checks in which it was healthy and up to date.
-    async fn check(&mut self, replica: &Replica, node: NodeId, committed: Option<u64>) -> u32 {
+    async fn check(&mut self, leadership: &Leadership, node: NodeId, committed: Option<u64>) -> u32 {
         let is_due = self.slow_checks < SLOW_VOTER_CHECKS || self.slow_checks.is_multiple_of(SLOW_VOTER_CHECKS);
-        let fitness =
-            if is_due { assess_fitness(replica, node, HandoverReason::Preference(node)).await } else { Fitness::Slow };
+        let fitness = if is_due {
+            assess_fitness(leadership, node, HandoverReason::Preference(node)).await
+        } else {
+            Fitness::Slow
+        };
         if update_streak(&mut self.slow_checks, fitness == Fitness::Slow) == CONSECUTIVE_CHECKS_MIN {
             tracing::warn!("preferred leader {node} is too slow to lead: check its disk, its network and --max-rtt-ms");
         }
         if update_streak(&mut self.declined_checks, fitness == Fitness::Declining) == 1 {
             tracing::warn!(
                 "preferred leader {node} declines to lead: check its health, and that its --preferred-leaders is also {:?}",
-                replica.preferred_leaders()
+                leadership.preferred_leaders
             );
         }
         update_streak(

@@ -13,9 +13,8 @@ use seams::{CallError, Method, Transport};
 use sequencer::{NodeId, RaftRole};
 use tokio::time::{Instant, timeout_at};
 
-use super::HandoverReason;
+use super::{HandoverReason, Leadership};
 use crate::message_prefix::MessagePrefix;
-use crate::replica::Replica;
 
 /// The prefix of a leadership offer. The request holds the leader's list of preferred leaders, which must be empty or
 /// equal to the voter's. The response holds the voter's applied index, or `None` if the voter declines.
@@ -43,8 +42,8 @@ pub(super) enum Fitness {
 
 /// Chooses the first healthy voter, ordered by preference and then by log length. A leader that must step down falls
 /// back on a less suitable voter.
-pub(super) async fn choose(replica: &Replica, reason: HandoverReason) -> Option<NodeId> {
-    let (status, preferred) = (replica.sequencer().status(), replica.preferred_leaders());
+pub(super) async fn choose(leadership: &Leadership, reason: HandoverReason) -> Option<NodeId> {
+    let (status, preferred) = (leadership.sequencer.status(), &leadership.preferred_leaders);
     let mut voters: Vec<NodeId> = status.members.voters.keys().copied().filter(|node| *node != status.id).collect();
     let rank = |node: &NodeId| preferred.iter().position(|listed| listed == node).unwrap_or(usize::MAX);
     voters.sort_by_key(|node| (rank(node), Reverse(status.replicated.get(node))));
@@ -57,7 +56,8 @@ pub(super) async fn choose(replica: &Replica, reason: HandoverReason) -> Option<
         // otherwise the leader could not repair itself while every other voter has a finding
         HandoverReason::Repair => Some(Fitness::Declining),
     };
-    let mut assessments: FuturesOrdered<_> = voters.iter().map(|node| assess_fitness(replica, *node, reason)).collect();
+    let mut assessments: FuturesOrdered<_> =
+        voters.iter().map(|node| assess_fitness(leadership, *node, reason)).collect();
     for node in &voters {
         if let Some(Fitness::Healthy { .. }) = assessments.next().await {
             return Some(*node);
@@ -65,42 +65,42 @@ pub(super) async fn choose(replica: &Replica, reason: HandoverReason) -> Option<
     }
     let worst_acceptable = worst_acceptable?;
     let is_final = matches!(reason, HandoverReason::Removal | HandoverReason::Shutdown);
-    voters.retain(|node| is_final || !replica.transfer_history().is_backing_off(*node, BACKOFF_URGENT));
-    let time_limit = replica.sequencer().options().election_timeout_max.clamp(SLOW_RESPONSE_MIN, SLOW_RESPONSE_MAX);
+    voters.retain(|node| is_final || !leadership.transfer_history.is_backing_off(*node, BACKOFF_URGENT));
+    let time_limit = leadership.sequencer.options().election_timeout_max.clamp(SLOW_RESPONSE_MIN, SLOW_RESPONSE_MAX);
     let offers: FuturesOrdered<_> =
-        voters.iter().map(|node| offer_leadership(replica, *node, reason, time_limit)).collect();
+        voters.iter().map(|node| offer_leadership(leadership, *node, reason, time_limit)).collect();
     let responses = offers.collect::<Vec<_>>().await.into_iter().zip(voters);
     let usable = responses.filter_map(|(fitness, node)| Some((fitness.filter(|it| *it <= worst_acceptable)?, node)));
     usable.min_by_key(|(fitness, _)| Fitness::Slow.max(*fitness)).map(|(_, node)| node)
 }
 
 /// Checks whether a voter could take over without delay.
-pub(super) async fn assess_fitness(replica: &Replica, node: NodeId, reason: HandoverReason) -> Fitness {
+pub(super) async fn assess_fitness(leadership: &Leadership, node: NodeId, reason: HandoverReason) -> Fitness {
     if is_injected(InjectedBug::SuccessorUnchecked) {
         return Fitness::Healthy { applied: u64::MAX };
     }
     let backoff = if matches!(reason, HandoverReason::Preference(_)) { BACKOFF } else { BACKOFF_URGENT };
-    if replica.sequencer().is_unresponsive(node) || replica.transfer_history().is_backing_off(node, backoff) {
+    if leadership.sequencer.is_unresponsive(node) || leadership.transfer_history.is_backing_off(node, backoff) {
         return Fitness::Unavailable;
     }
     // a little less than a candidate has for collecting its votes
-    let time_limit = replica.sequencer().options().rtt_max() * 2;
-    offer_leadership(replica, node, reason, time_limit).await.unwrap_or(Fitness::Slow)
+    let time_limit = leadership.sequencer.options().rtt_max() * 2;
+    offer_leadership(leadership, node, reason, time_limit).await.unwrap_or(Fitness::Slow)
 }
 
 /// Offers leadership to a voter. Returns `None` unless the voter responds, and stores every currently committed entry,
 /// within the time limit.
 async fn offer_leadership(
-    replica: &Replica,
+    leadership: &Leadership,
     node: NodeId,
     reason: HandoverReason,
     time_limit: Duration,
 ) -> Option<Fitness> {
-    let (sequencer, deadline) = (replica.sequencer(), Instant::now() + time_limit);
+    let (sequencer, deadline) = (&leadership.sequencer, Instant::now() + time_limit);
     let status = sequencer.status();
     let Some(address) = status.members.voters.get(&node) else { return Some(Fitness::Unavailable) };
     let send_offer = |preferred_leaders: &[NodeId]| {
-        let call = replica.peers().call_node(
+        let call = leadership.peers.call_node(
             node,
             address,
             Method::Status,
@@ -109,7 +109,7 @@ async fn offer_leadership(
         );
         async { call.await.map(|response| OFFER_PREFIX.decode::<Option<u64>>(&response)) }
     };
-    let mut response = send_offer(replica.preferred_leaders()).await;
+    let mut response = send_offer(&leadership.preferred_leaders).await;
     // Equal lists are needed only to stop nodes from transferring leadership back and forth. Release 0.3.0 always
     // requires them.
     if response == Ok(Some(None)) && !matches!(reason, HandoverReason::Preference(_)) {
@@ -132,15 +132,15 @@ async fn offer_leadership(
 }
 
 /// Accepts or declines a leadership offer.
-pub(crate) async fn respond_to_offer(replica: &Replica, preferred_leaders: Option<Vec<NodeId>>) -> Bytes {
-    let accepts = preferred_leaders.is_some_and(|preferred_leaders| preferred_leaders.is_empty() || preferred_leaders == replica.preferred_leaders())
-        && !replica.integrity().has_findings()
-        && replica.head_difference().is_none() && !replica.demotion().is_active()
+pub(crate) async fn respond_to_offer(leadership: &Leadership, preferred_leaders: Option<Vec<NodeId>>) -> Bytes {
+    let accepts = preferred_leaders.is_some_and(|list| list.is_empty() || list == leadership.preferred_leaders)
+        && !(leadership.has_findings)()
+        && leadership.heads.difference().is_none() && !leadership.demotion.is_active()
         // the probes may predate the start of the other nodes, so only a sustained fault counts
-        && (replica.connectivity().faults().leader.is_none() || replica.connectivity().reaches_majority(&replica.sequencer().status().members));
+        && (leadership.connectivity.faults().leader.is_none() || leadership.connectivity.reaches_majority(&leadership.sequencer.status().members));
     if accepts {
-        replica.sequencer().sync_committed_position().await;
+        leadership.sequencer.sync_committed_position().await;
     }
-    let status = replica.sequencer().status();
+    let status = leadership.sequencer.status();
     OFFER_PREFIX.encode(&status.applied.map(|id| id.index).filter(|_| accepts && status.role != RaftRole::Stopped))
 }

@@ -14,9 +14,9 @@ use seams::{Method, Transport};
 use sequencer::NodeId;
 use tokio::time::timeout;
 
+use super::Leadership;
 use super::decision::{TRIAL_BYTES_MAX, TrialPlan, TrialResult, TrialResults};
 use crate::message_prefix::MessagePrefix;
-use crate::replica::Replica;
 
 /// The prefix of a [`ProgressRequest`] and of its response.
 pub(crate) const PROGRESS_PREFIX: MessagePrefix = MessagePrefix(b"\xffprogress\x01");
@@ -44,45 +44,45 @@ pub(super) struct WaitReport {
 }
 
 impl WaitReport {
-    pub(super) fn measure(replica: &Replica, leader: NodeId) -> Self {
-        let (time, bytes) = replica.gateway().deliveries().undelivered();
+    pub(super) fn measure(leadership: &Leadership, leader: NodeId) -> Self {
+        let (time, bytes) = leadership.deliveries.undelivered();
         Self {
             undelivered_ms: millis(time),
             undelivered_bytes: saturating::to_u32(bytes),
-            disconnected_ms: millis(replica.connectivity().unreachable_for(leader)),
-            is_sending: replica.link_activity().is_active(),
+            disconnected_ms: millis(leadership.connectivity.unreachable_for(leader)),
+            is_sending: leadership.link_activity.is_active(),
         }
     }
 
-    pub(super) async fn fetch(replica: &Replica, node: NodeId, time_limit: Duration) -> Option<Self> {
-        let request = PROGRESS_PREFIX.encode(&ProgressRequest::Waits { leader: replica.id() });
-        Some(PROGRESS_PREFIX.decode(&call(replica, node, request, time_limit).await?).unwrap_or_default())
+    pub(super) async fn fetch(leadership: &Leadership, node: NodeId, time_limit: Duration) -> Option<Self> {
+        let request = PROGRESS_PREFIX.encode(&ProgressRequest::Waits { leader: leadership.sequencer.id() });
+        Some(PROGRESS_PREFIX.decode(&call(leadership, node, request, time_limit).await?).unwrap_or_default())
     }
 }
 
 /// Responds to a progress request. The response to an unknown request is empty.
-pub(crate) async fn respond_to_progress_request(replica: &Replica, request: Option<ProgressRequest>) -> Bytes {
+pub(crate) async fn respond_to_progress_request(leadership: &Leadership, request: Option<ProgressRequest>) -> Bytes {
     match request {
-        Some(ProgressRequest::Waits { leader }) => PROGRESS_PREFIX.encode(&WaitReport::measure(replica, leader)),
+        Some(ProgressRequest::Waits { leader }) => PROGRESS_PREFIX.encode(&WaitReport::measure(leadership, leader)),
         Some(ProgressRequest::Trial { bytes, time_limit_ms }) => {
             let plan = TrialPlan { bytes, time_limit: Duration::from_millis(time_limit_ms.into()) };
-            PROGRESS_PREFIX.encode(&run_local_trial(replica, plan).await)
+            PROGRESS_PREFIX.encode(&run_local_trial(leadership, plan).await)
         }
         None => Bytes::new(),
     }
 }
 
 /// Runs a trial on all voters at once.
-pub(super) async fn run(replica: &Replica, plan: TrialPlan) -> TrialResults {
-    let (sequencer, time_limit_ms) = (replica.sequencer(), millis(plan.time_limit));
+pub(super) async fn run(leadership: &Leadership, plan: TrialPlan) -> TrialResults {
+    let (sequencer, time_limit_ms) = (&leadership.sequencer, millis(plan.time_limit));
     let request = PROGRESS_PREFIX.encode(&ProgressRequest::Trial { bytes: plan.bytes, time_limit_ms });
     // the links of this node may be the slow ones
     let time_limit = plan.time_limit * 3 + sequencer.options().vote_time();
     let request_result = async |node: NodeId| {
-        if node == replica.id() {
-            return Some((node, run_local_trial(replica, plan).await));
+        if node == leadership.sequencer.id() {
+            return Some((node, run_local_trial(leadership, plan).await));
         }
-        let response = call(replica, node, request.clone(), time_limit).await?;
+        let response = call(leadership, node, request.clone(), time_limit).await?;
         Some((node, PROGRESS_PREFIX.decode(&response)?))
     };
     let members = sequencer.status().members;
@@ -90,31 +90,34 @@ pub(super) async fn run(replica: &Replica, plan: TrialPlan) -> TrialResults {
     TrialResults(join_all(responding.map(request_result)).await.into_iter().flatten().collect())
 }
 
-async fn run_local_trial(replica: &Replica, plan: TrialPlan) -> TrialResult {
+async fn run_local_trial(leadership: &Leadership, plan: TrialPlan) -> TrialResult {
     let mut data = TRIAL_DATA_PREFIX.0.to_vec();
     data.resize(usize::try_from(plan.bytes.min(TRIAL_BYTES_MAX)).unwrap_or_default() + OVERHEAD_BYTES, 0);
     let data = Bytes::from(data);
     let store = async |node: NodeId| {
-        if node == replica.id() {
-            return timeout(plan.time_limit, replica.sequencer().sync_committed_position()).await.ok().map(|()| node);
+        if node == leadership.sequencer.id() {
+            return timeout(plan.time_limit, leadership.sequencer.sync_committed_position()).await.ok().map(|()| node);
         }
-        let send = |request| call(replica, node, request, plan.time_limit);
+        let send = |request| call(leadership, node, request, plan.time_limit);
         // the empty probe tests the connection that carries heartbeats
         let (stored, received) = join(send(data.clone()), send(Bytes::new())).await;
         stored.and(received).map(|_| node)
     };
-    let members = replica.sequencer().status().members;
+    let members = leadership.sequencer.status().members;
     TrialResult {
         stored_by: join_all(members.voters.keys().copied().map(store)).await.into_iter().flatten().collect(),
-        is_demoted: replica.demotion().is_active(),
-        is_corrupt: replica.integrity().has_findings() || replica.head_difference().is_some(),
+        is_demoted: leadership.demotion.is_active(),
+        is_corrupt: (leadership.has_findings)() || leadership.heads.difference().is_some(),
     }
 }
 
 /// Calls a peer with a fixed time limit, which transfer progress does not extend.
-async fn call(replica: &Replica, node: NodeId, request: Bytes, time_limit: Duration) -> Option<Bytes> {
-    let address = replica.peers().address_of(node)?;
-    timeout(time_limit, replica.peers().call_node(node, &address, Method::Status, request, time_limit)).await.ok()?.ok()
+async fn call(leadership: &Leadership, node: NodeId, request: Bytes, time_limit: Duration) -> Option<Bytes> {
+    let address = leadership.peers.address_of(node)?;
+    timeout(time_limit, leadership.peers.call_node(node, &address, Method::Status, request, time_limit))
+        .await
+        .ok()?
+        .ok()
 }
 
 fn millis(time: Duration) -> u32 {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use seams::stages::Stage;
 use seams::{BoxFuture, CallError, Duplex, Method, Service, offload};
 
-use super::Replica;
+use super::{Replica, ReplicaInner};
 use crate::peer_request::PeerRequest;
 use crate::{clocks, gateway, integrity, leadership, restore_guard};
 
@@ -47,10 +47,14 @@ impl Replica {
             PeerRequest::Probe => Ok(self.peers().probe_response()),
             PeerRequest::Connectivity(request) => Ok(self.connectivity().respond(request).await),
             PeerRequest::StateTransfer(request) => Ok(self.0.state_transfer.respond(request).await),
-            PeerRequest::RepairSurvey(request) => Ok(integrity::respond_to_survey(self, request).await),
-            PeerRequest::LeadershipOffer(list) => Ok(leadership::respond_to_offer(self, list).await),
+            PeerRequest::RepairSurvey(request) => {
+                let ReplicaInner { integrity, peers, heads, .. } = &*self.0;
+                let ledger_bytes = async { self.disk_usage().await.map_or(0, |usage| usage.ledger) };
+                Ok(integrity::respond_to_survey(integrity, self.sequencer(), peers, heads, ledger_bytes, request).await)
+            }
+            PeerRequest::LeadershipOffer(list) => Ok(leadership::respond_to_offer(self.leadership(), list).await),
             PeerRequest::Progress(request) => {
-                Ok(Box::pin(leadership::respond_to_progress_request(self, request)).await)
+                Ok(Box::pin(leadership::respond_to_progress_request(self.leadership(), request)).await)
             }
             PeerRequest::TrialData => {
                 self.sequencer().sync_committed_position().await;

@@ -2,69 +2,28 @@
 
 use std::sync::Arc;
 
-use ledger::check::LedgerIdentity;
-use ledger::protocol::Protocol;
-use ledger::signature::SigningKey;
-use ledger::{Hash, Limits};
+use ledger::Limits;
 use seams::stages::Stage;
 use seams::{Clock, Compute, Entropy, OpaqueArc, TaskGroup, Transport, compiled_once};
-use sequencer::{Machine, NodeId, Sequencer, SequencerDependencies, StartFault};
-use state::{FlushSize, StateFault};
+use sequencer::{Machine, Sequencer, SequencerDependencies};
 use storage::LogEngine;
 use tokio::sync::watch;
-use validator::{PoolOptions, ServiceOptions, ValidatorPool, ValidatorService};
+use validator::{ValidatorPool, ValidatorService};
 
-use super::{Replica, ReplicaInner};
+use super::{Replica, ReplicaFault, ReplicaInner, ReplicaOptions};
 use crate::clocks::{ClockedTransport, Clocks};
-use crate::connectivity::{self, Connectivity};
-use crate::gateway::{BundleWaiters, Deliveries, Gateway, GatewayDependencies, GatewayOptions};
+use crate::connectivity::{Connectivity, ConnectivityMonitor};
+use crate::gateway::{BundleWaiters, Deliveries, Gateway, GatewayDependencies};
 use crate::heads::HeadExchange;
-use crate::integrity::{self, Integrity, ScrubOptions, Scrubber};
-use crate::leadership::{self, Demotion, TransferHistory};
+use crate::integrity::{self, Integrity, RepairDependencies, SchedulerDependencies, Scrubber};
+use crate::leadership::{self, Demotion, Leadership, TransferHistory};
 use crate::network::LinkActivity;
-use crate::peers::{AppliedCluster, PeerOptions, Peers, PeersDependencies};
+use crate::peers::AppliedCluster;
 use crate::restore_guard::RestoreGuard;
 use crate::round_trips::RoundTrips;
 use crate::state_machine::LedgerMachine;
 use crate::state_transfer::{Fetcher, StateTransfer, StateTransferDependencies};
 use crate::transaction_metrics::TransactionMetrics;
-
-/// The options of a replica.
-#[derive(Debug, Clone)]
-pub struct ReplicaOptions {
-    /// The ledger to which the replica belongs.
-    pub identity: LedgerIdentity,
-    /// The key that signs heads. It also signs certificates when this process validates because no validator is available.
-    pub key: SigningKey,
-    /// The sequencer's options, including the node id.
-    pub sequencer: sequencer::SequencerOptions,
-    /// The addresses of this node and its peers.
-    pub peers: PeerOptions,
-    /// The gateway's limits.
-    pub gateway: GatewayOptions,
-    /// How the gateway uses validators.
-    pub pool: PoolOptions,
-    /// Limits of the validation that this node does for others.
-    pub validation: ServiceOptions,
-    /// How many changes gather in memory before a flush.
-    pub flush_size: FlushSize,
-    /// The memory limit of the history filter.
-    pub filter_bytes: usize,
-    /// The size above which log entries are prepared on worker threads.
-    pub inline_entry_bytes_max: usize,
-    /// The newest protocol version that the replica supports.
-    pub protocol_newest: Protocol,
-    /// The day to which the operator allows a sole voter's clock to jump, as the day's first millisecond.
-    pub accepted_day_ms: Option<u64>,
-    /// The hash of a state that the operator accepts when no two members can co-sign it.
-    pub accepted_state: Option<Hash>,
-    /// Whether the operator says that the ledger has governors, whatever the members report.
-    pub expects_governors: bool,
-    /// The rate limit and schedule of the scrubber.
-    pub scrub: ScrubOptions,
-    /// The nodes that should lead, best first.
-    pub preferred_leaders: Vec<NodeId>,
-}
 
 /// A replica's dependencies.
 #[derive(Debug, Clone)]
@@ -86,40 +45,10 @@ pub struct ReplicaDependencies {
 }
 
 impl ReplicaDependencies {
-    /// Records this process start on disk, and creates the [`Peers`]. `applied_end` is the index after the last applied
-    /// entry.
-    pub(crate) async fn start_peers(
-        &self,
-        options: &ReplicaOptions,
-        applied: watch::Receiver<Arc<AppliedCluster>>,
-        applied_end: u64,
-    ) -> Result<Peers, ReplicaFault> {
-        let (Self { transport, entropy, log, .. }, node) = (self.clone(), options.sequencer.id);
-        let (identity, key) = (options.identity, options.key.party());
-        let dependencies = PeersDependencies { node, identity, key, transport, entropy, log, applied };
-        let peers = Peers::start(options.peers.clone(), dependencies, applied_end).await?;
-        peers.map_err(|exclusion| ReplicaFault::Excluded(exclusion.advice(node)))
+    fn for_repair(&self) -> RepairDependencies {
+        let Self { integrity, transport, entropy, log, compute, .. } = self.clone();
+        RepairDependencies { integrity, transport, entropy, log, compute }
     }
-}
-
-/// Why a replica cannot start.
-#[derive(Debug, thiserror::Error)]
-pub enum ReplicaFault {
-    /// The ledger's state cannot be opened.
-    #[error(transparent)]
-    State(#[from] StateFault),
-    /// The state machine cannot resume.
-    #[error(transparent)]
-    Machine(#[from] sequencer::MachineFault),
-    /// The sequencer cannot start.
-    #[error(transparent)]
-    Start(#[from] StartFault),
-    /// The node is excluded from the cluster. The message gives the cause and the remedy.
-    #[error("{0}")]
-    Excluded(String),
-    /// The tables are corrupt and cannot be repaired. The message gives the cause and the remedy.
-    #[error("{0}")]
-    Unrepaired(String),
 }
 
 impl Replica {
@@ -129,7 +58,7 @@ impl Replica {
     /// If the stored data does not allow the start; the message says what to do.
     #[compiled_once]
     pub async fn start(options: ReplicaOptions, supplied: ReplicaDependencies) -> Result<Self, ReplicaFault> {
-        let (kv, state) = integrity::open_state(&options, &supplied).await?;
+        let (kv, state) = integrity::open_state(&options, &supplied.for_repair()).await?;
         if let (_, percent_built @ ..100) = state.filter_size() {
             tracing::info!(
                 percent_built,
@@ -154,7 +83,7 @@ impl Replica {
         let machine = Arc::new(machine?);
         let (heads, attestations, cluster) = (machine.heads(), machine.attestations(), machine.cluster());
         let applied_end = machine.applied()?.map_or(0, |applied| applied.last.index + 1);
-        let peers = supplied.start_peers(&options, cluster.clone(), applied_end).await?;
+        let peers = options.start_peers(&bare_transport, &entropy, &log, cluster.clone(), applied_end).await?;
         let (fetcher, listed) =
             (Fetcher::new(&options, peers.clone(), Arc::clone(&compute)), options.peers.configured_members);
         let ReplicaOptions { identity, key, sequencer, gateway, pool, validation, accepted_day_ms, scrub, .. } =
@@ -200,7 +129,7 @@ impl Replica {
         let gateway = Gateway::start(gateway, dependencies.clone(), waiting);
         let state_transfer = StateTransfer::start(StateTransferDependencies {
             fetcher,
-            integrity: integrity.clone(),
+            has_corrupt_tables: bind_query(integrity.clone(), Integrity::has_corrupt_tables),
             key: key.clone(),
             sequencer: sequencer.clone(),
             state: Arc::clone(&state),
@@ -216,6 +145,18 @@ impl Replica {
         let scrubber =
             Scrubber { options: scrub, integrity: integrity.clone(), log: supplied.log, kv, compute: supplied.compute };
         drop(tasks.spawn(scrubber.run()));
+        let leadership = OpaqueArc::new(Leadership {
+            sequencer: dependencies.sequencer.clone(),
+            peers: peers.clone(),
+            connectivity: connectivity.clone(),
+            heads: Arc::clone(&heads),
+            deliveries: dependencies.deliveries.clone(),
+            link_activity,
+            has_findings: bind_query(integrity.clone(), Integrity::has_findings),
+            preferred_leaders: options.preferred_leaders,
+            transfer_history: TransferHistory::default(),
+            demotion: Demotion::default(),
+        });
         let replica = Self(OpaqueArc::new(ReplicaInner {
             dependencies,
             log,
@@ -229,19 +170,35 @@ impl Replica {
             validator_service: service,
             compute,
             key,
-            preferred_leaders: options.preferred_leaders,
-            transfer_history: TransferHistory::default(),
-            demotion: Demotion::default(),
-            link_activity,
+            leadership,
             tasks,
         }));
         replica.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
-        drop(seams::tasks::spawn(replica.clone().register()));
-        drop(seams::tasks::spawn(replica.clone().publish_validator_set(cluster)));
-        drop(seams::tasks::spawn(integrity::schedule_repairs(replica.clone(), entropy)));
-        drop(seams::tasks::spawn(connectivity::monitor(replica.clone())));
-        drop(seams::tasks::spawn(leadership::run(replica.clone())));
+        replica.spawn_background_tasks(cluster, entropy);
         Ok(replica)
+    }
+
+    fn spawn_background_tasks(&self, cluster: watch::Receiver<Arc<AppliedCluster>>, entropy: Arc<dyn Entropy>) {
+        drop(seams::tasks::spawn(self.clone().register()));
+        drop(seams::tasks::spawn(self.clone().publish_validator_set(cluster)));
+        drop(seams::tasks::spawn(integrity::schedule_repairs(SchedulerDependencies {
+            integrity: self.integrity().clone(),
+            sequencer: self.sequencer().clone(),
+            peers: self.peers().clone(),
+            state: Arc::clone(self.state()),
+            state_transfer: Arc::clone(&self.0.state_transfer),
+            leadership: self.0.leadership.clone(),
+            entropy,
+        })));
+        let monitor = ConnectivityMonitor {
+            connectivity: self.connectivity().clone(),
+            sequencer: self.sequencer().clone(),
+            state: Arc::clone(self.state()),
+            pool: self.pool().clone(),
+            round_trips: self.round_trips().clone(),
+        };
+        drop(seams::tasks::spawn(monitor.run()));
+        drop(seams::tasks::spawn(leadership::run(self.0.leadership.clone())));
     }
 
     /// Reports every change of the validator set to the pool, even when no bundles arrive.
@@ -253,4 +210,9 @@ impl Replica {
             }
         }
     }
+}
+
+/// Wraps a query about corruption for a module that `integrity` imports, and that therefore cannot import [`Integrity`].
+fn bind_query(integrity: Integrity, query: fn(&Integrity) -> bool) -> Box<dyn Fn() -> bool + Send + Sync> {
+    Box::new(move || query(&integrity))
 }

@@ -1,64 +1,13 @@
-//! How and why a replica stops. Its owner decides by the [`StopReason`] alone whether to repair the tables or to exit.
+//! Waits for the failure of a replica, and shuts the replica down.
 
 use seams::compiled_once;
-use sequencer::{FatalFault, MemberFault, StartFault};
-use state::StateFault;
+use sequencer::MemberFault;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::{Replica, ReplicaFault};
+use super::{Replica, StopReason};
 use crate::leadership::{HandoverReason, SHUTDOWN_HANDOVER_TIMEOUT, hand_over};
 use crate::peers::Exclusion;
-
-/// Why a replica has stopped or failed to start. The text is only for operators.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum StopReason {
-    /// The replica could keep running, but the cluster can now spare it for a repair.
-    #[error("the replica restarts to repair its tables")]
-    PlannedRepair,
-    /// The replica cannot continue on its tables.
-    #[error("{0}")]
-    CorruptTables(String),
-    /// The replica's ledger differs from that of the majority.
-    #[error("{0}")]
-    Diverged(String),
-    /// The node was removed, or runs on a rolled-back or cloned disk.
-    #[error("{0}")]
-    Excluded(String),
-    /// Any other fault, such as a full disk or a corrupt log.
-    #[error("{0}")]
-    Failed(String),
-}
-
-impl StopReason {
-    fn from_fault(are_tables_corrupt: bool, fault: &impl ToString) -> Self {
-        if are_tables_corrupt { Self::CorruptTables(fault.to_string()) } else { Self::Failed(fault.to_string()) }
-    }
-}
-
-impl From<&FatalFault> for StopReason {
-    fn from(fault: &FatalFault) -> Self {
-        Self::from_fault(fault.is_state_corruption(), fault)
-    }
-}
-
-impl From<&StateFault> for StopReason {
-    fn from(fault: &StateFault) -> Self {
-        Self::from_fault(fault.is_corruption(), fault)
-    }
-}
-
-impl From<&ReplicaFault> for StopReason {
-    fn from(fault: &ReplicaFault) -> Self {
-        match fault {
-            ReplicaFault::State(fault) => fault.into(),
-            ReplicaFault::Machine(fault) => Self::from_fault(fault.is_corruption(), fault),
-            ReplicaFault::Start(StartFault::Recovery(fault)) => fault.into(),
-            ReplicaFault::Excluded(advice) => Self::Excluded(advice.clone()),
-            ReplicaFault::Start(_) | ReplicaFault::Unrepaired(_) => Self::Failed(fault.to_string()),
-        }
-    }
-}
 
 impl Replica {
     /// Waits until the replica cannot continue. Pass the reason to [`crate::integrity::Integrity::restarts_for_repair`].
@@ -85,7 +34,8 @@ impl Replica {
     #[compiled_once]
     pub async fn shutdown(&self) {
         if self.sequencer().status().members.voters.len() > 1 {
-            let handover = timeout(SHUTDOWN_HANDOVER_TIMEOUT, hand_over(self, HandoverReason::Shutdown)).await;
+            let handover =
+                timeout(SHUTDOWN_HANDOVER_TIMEOUT, hand_over(self.leadership(), HandoverReason::Shutdown)).await;
             if let Err(fault) = handover.unwrap_or_else(|elapsed| Err(MemberFault::Unknown(elapsed.to_string()))) {
                 tracing::warn!(%fault, "stopping without transferring leadership");
             }
@@ -101,10 +51,11 @@ async fn wait_for_some<T: Clone>(mut source: watch::Receiver<Option<T>>) -> Opti
 
 #[cfg(test)]
 mod tests {
-    use sequencer::MachineFault;
+    use sequencer::{FatalFault, MachineFault, StartFault};
+    use state::StateFault;
     use storage::StorageFault;
 
-    use super::*;
+    use crate::stop_reason::{ReplicaFault, StopReason};
 
     #[test]
     fn a_repair_depends_on_the_fault_type_and_not_its_message() {

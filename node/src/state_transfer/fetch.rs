@@ -16,7 +16,7 @@ use super::COSIGNERS_MIN;
 use super::cosigners::Cosigners;
 use super::messages::{SignedStateHashes, StateRequest, StateResponse};
 use crate::peers::Peers;
-use crate::replica::ReplicaOptions;
+use crate::replica_options::ReplicaOptions;
 
 /// The initial pause between attempts, which doubles after each attempt.
 pub(super) const PAUSE_MIN: Duration = Duration::from_millis(50);

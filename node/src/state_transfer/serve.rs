@@ -29,7 +29,7 @@ impl StateTransfer {
                 request,
                 StateRequest::Members { .. } | StateRequest::CommonCopy { .. } | StateRequest::OwnCopy
             );
-            (self.has_governors() || !needs_governors) && !self.dependencies.integrity.has_corrupt_tables()
+            (self.has_governors() || !needs_governors) && !(self.dependencies.has_corrupt_tables)()
         };
         let Some(request) = request.filter(is_served) else {
             return STATE_TRANSFER_PREFIX.encode(&StateResponse::Absent);

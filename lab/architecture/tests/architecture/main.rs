@@ -138,7 +138,9 @@ fn the_product_contains_no_test_harness_code() {
 
 #[test]
 fn the_paths_in_the_architecture_and_contributing_guides_exist() {
-    for page in ["ARCHITECTURE.md", "CONTRIBUTING.md"] {
+    for page in
+        ["ARCHITECTURE.md", "CONTRIBUTING.md", "docs/contributing/recipes.md", "docs/contributing/test-harness.md"]
+    {
         let text = std::fs::read_to_string(root().join(page)).unwrap();
         let quoted = text.split('`').skip(1).step_by(2);
         let paths = quoted.filter(|text| text.contains('/') && !text.contains(['{', ' ', ':', '*', '>']));
@@ -213,8 +215,8 @@ fn only_enabled_or_tiered_tests_count_as_run() {
 
 #[test]
 fn the_tests_named_in_the_testing_guide_run() {
-    let named = tests_named_on("docs/concepts/testing.md");
-    assert!(named.len() > 20, "{named:?}");
+    let named = tests_named_on("docs/contributing/test-harness.md");
+    assert!(named.len() >= 4, "{named:?}");
     assert_eq!(tests_not_run(&named), Vec::<&(String, String)>::new());
 }
 
@@ -279,11 +281,29 @@ fn a_module_of_the_desk_engine_imports_only_those_declared_before_it() {
 }
 
 #[test]
-fn a_layer_of_the_sdk_imports_only_those_declared_before_it() {
+fn a_layer_of_the_sdk_or_the_replica_imports_only_those_declared_before_it() {
     let source = root().join("client/src");
     let mut layers = submodules(&std::fs::read_to_string(source.join("lib.rs")).unwrap());
     assert_eq!(layers, ["transaction", "connection", "verification", "funding", "testkit", "settle", "example"]);
     assert_eq!(forward_imports(&source, "crate::", &layers[..5]), Vec::<String>::new());
     layers.swap(0, 1);
     assert!(forward_imports(&source, "crate::", &layers).contains(&"connection uses crate::transaction".to_owned()));
+
+    let source = root().join("node/src");
+    let mut modules = submodules(&std::fs::read_to_string(source.join("lib.rs")).unwrap());
+    let layers =
+        ["stop_reason", "replica_options", "connectivity", "state_transfer", "leadership", "integrity", "replica"];
+    assert_eq!(modules.iter().filter(|module| layers.contains(&module.as_str())).collect::<Vec<_>>(), layers);
+    modules.truncate(modules.iter().position(|module| module == "replica").unwrap());
+    let forward_imports_of_layers = |modules: &[String]| {
+        let mut found = forward_imports(&source, "crate::", modules);
+        // the name is empty for `crate::{…}`, which could hide a layer
+        found.retain(|import| {
+            import.rsplit_once("::").is_some_and(|(_, used)| used.is_empty() || layers.contains(&used))
+        });
+        found
+    };
+    assert_eq!(forward_imports_of_layers(&modules), Vec::<String>::new());
+    modules.reverse();
+    assert!(forward_imports_of_layers(&modules).contains(&"integrity uses crate::leadership".to_owned()));
 }

@@ -1,0 +1,74 @@
+//! Why a replica stops or cannot start. Its owner decides by the [`StopReason`] alone whether to repair the tables or to exit.
+
+use sequencer::{FatalFault, StartFault};
+use state::StateFault;
+
+/// Why a replica cannot start.
+#[derive(Debug, thiserror::Error)]
+pub enum ReplicaFault {
+    /// The ledger's state cannot be opened.
+    #[error(transparent)]
+    State(#[from] StateFault),
+    /// The state machine cannot resume.
+    #[error(transparent)]
+    Machine(#[from] sequencer::MachineFault),
+    /// The sequencer cannot start.
+    #[error(transparent)]
+    Start(#[from] StartFault),
+    /// The node is excluded from the cluster. The message gives the cause and the remedy.
+    #[error("{0}")]
+    Excluded(String),
+    /// The tables are corrupt and cannot be repaired. The message gives the cause and the remedy.
+    #[error("{0}")]
+    Unrepaired(String),
+}
+
+/// Why a replica has stopped or failed to start. The text is only for operators.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum StopReason {
+    /// The replica could keep running, but the cluster can now spare it for a repair.
+    #[error("the replica restarts to repair its tables")]
+    PlannedRepair,
+    /// The replica cannot continue on its tables.
+    #[error("{0}")]
+    CorruptTables(String),
+    /// The replica's ledger differs from that of the majority.
+    #[error("{0}")]
+    Diverged(String),
+    /// The node was removed, or runs on a rolled-back or cloned disk.
+    #[error("{0}")]
+    Excluded(String),
+    /// Any other fault, such as a full disk or a corrupt log.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl StopReason {
+    fn from_fault(are_tables_corrupt: bool, fault: &impl ToString) -> Self {
+        if are_tables_corrupt { Self::CorruptTables(fault.to_string()) } else { Self::Failed(fault.to_string()) }
+    }
+}
+
+impl From<&FatalFault> for StopReason {
+    fn from(fault: &FatalFault) -> Self {
+        Self::from_fault(fault.is_state_corruption(), fault)
+    }
+}
+
+impl From<&StateFault> for StopReason {
+    fn from(fault: &StateFault) -> Self {
+        Self::from_fault(fault.is_corruption(), fault)
+    }
+}
+
+impl From<&ReplicaFault> for StopReason {
+    fn from(fault: &ReplicaFault) -> Self {
+        match fault {
+            ReplicaFault::State(fault) => fault.into(),
+            ReplicaFault::Machine(fault) => Self::from_fault(fault.is_corruption(), fault),
+            ReplicaFault::Start(StartFault::Recovery(fault)) => fault.into(),
+            ReplicaFault::Excluded(advice) => Self::Excluded(advice.clone()),
+            ReplicaFault::Start(_) | ReplicaFault::Unrepaired(_) => Self::Failed(fault.to_string()),
+        }
+    }
+}
