@@ -5,7 +5,7 @@
 //! log (one node's copy) ──────┼─► order: replay by a naive model, positions and real time, reads ─► verdicts
 //! the other nodes' copies ────┘   registers: search for any order that explains the results ────►
 //! ```
-//! All checks except the linearizability search run in linear time. Invariants are numbered as in ARCHITECTURE.md. A
+//! All checks except the linearizability search run in linear time. Invariants are numbered as in the manual. A
 //! check that cannot reach a verdict reports that it is undecided, which counts as a failure.
 //!
 //! This module runs no clusters, simulated or real, and never uses the ledger's own `apply` function.

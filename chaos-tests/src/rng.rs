@@ -45,7 +45,7 @@ impl SeededRng {
     /// Returns a random duration in `range`, in whole milliseconds, which is the resolution of the runtime's timers.
     #[must_use]
     pub fn duration_between(&self, range: &RangeInclusive<Duration>) -> Duration {
-        let millis = |duration: &Duration| saturating::millis(duration);
+        let millis = |duration: &Duration| saturating::millis(*duration);
         Duration::from_millis(self.between(millis(range.start())..=millis(range.end())))
     }
 

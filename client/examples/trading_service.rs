@@ -27,7 +27,7 @@ const CONCURRENCY: usize = 64;
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let mut arguments = std::env::args().skip(1);
-    let directory = arguments.next().context("the first argument is a folder for keys, outboxes and the journal")?;
+    let directory = arguments.next().context("the first argument is a directory for keys, outboxes and the journal")?;
     let trades: u64 = arguments.next().context("the second argument is the number of trades")?.parse()?;
     let client = Client::builder().endpoints(arguments).connect()?;
     let service = TradingService::open(Path::new(&directory), client).await?;

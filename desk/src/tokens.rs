@@ -255,7 +255,7 @@ fn read(file: &Path) -> Result<TokenTable, Box<dyn std::error::Error>> {
         let parties = parties.map(|parties| parties.iter().map(|party| keys.party(party)).collect()).transpose()?;
         let limit = |(asset, units): (String, i128)| keys.asset(&asset).map(|asset| (asset, Quantity::new(units)));
         let limits = limits.map(|limits| limits.into_iter().map(limit).collect()).transpose()?;
-        table.insert(blake3, Arc::new(AccessToken { name, rights, parties, is_scoped: is_scoped, limits }));
+        table.insert(blake3, Arc::new(AccessToken { name, rights, parties, is_scoped, limits }));
     }
     Ok(table)
 }

@@ -401,7 +401,7 @@ pub(crate) enum AppendResultForm {
 
 impl EncodedForm for AppendResult<TypeConfig> {
     type Form = AppendResultForm;
-    const NAME: &'static str = "append stream answer";
+    const NAME: &'static str = "append stream response";
     fn to_form(&self) -> AppendResultForm {
         match self {
             Ok(matched) => AppendResultForm::Matched(matched.map(EntryId::from)),
@@ -456,7 +456,7 @@ impl EncodedForm for Ballot {
 
 impl EncodedForm for VoteResponse<TypeConfig> {
     type Form = (VoteForm, bool, Option<EntryId>);
-    const NAME: &'static str = "vote answer";
+    const NAME: &'static str = "vote response";
     fn to_form(&self) -> Self::Form {
         (self.vote.into(), self.vote_granted, self.last_log_id.map(EntryId::from))
     }
@@ -485,7 +485,7 @@ pub(crate) enum LeaderTransferForm {
 
 impl EncodedForm for TransferLeaderResponse<TypeConfig> {
     type Form = LeaderTransferForm;
-    const NAME: &'static str = "leader transfer answer";
+    const NAME: &'static str = "leader transfer response";
     fn to_form(&self) -> LeaderTransferForm {
         match self {
             Ok(()) => LeaderTransferForm::Accepted,
@@ -531,7 +531,7 @@ pub(crate) enum ReadIndexForm {
 
 impl EncodedForm for ReadIndexResponse {
     type Form = ReadIndexForm;
-    const NAME: &'static str = "read index answer";
+    const NAME: &'static str = "read index response";
     fn to_form(&self) -> ReadIndexForm {
         match self {
             ReadIndexResponse::Index(index) => ReadIndexForm::Index(*index),
@@ -660,7 +660,7 @@ pub(crate) enum TransferResponseForm {
 
 impl EncodedForm for TransferResponse {
     type Form = TransferResponseForm;
-    const NAME: &'static str = "snapshot answer";
+    const NAME: &'static str = "snapshot response";
     fn to_form(&self) -> TransferResponseForm {
         match self {
             TransferResponse::ResumeAt { file, offset } => {

@@ -169,7 +169,7 @@ impl DiskConditions {
         let was_hit = std::mem::replace(&mut log_corruption.was_hit, true);
         drop(conditions);
         if !was_hit {
-            self.world.count_fault(&format!("damage to {disk}"));
+            self.world.count_fault(&format!("corruption of {disk}"));
         }
         Err(StorageFault::corruption(&PathBuf::from(disk), format!("log entry {index}"), "a wrong checksum"))
     }

@@ -331,7 +331,7 @@ impl SimNemesis {
         let cluster = self.cluster.clone();
         let is_suspended = cluster.suspend_after(id, 0);
         if is_suspended {
-            self.run_after(pause, format!("node {id} goes on"), move || cluster.resume(id));
+            self.run_after(pause, format!("node {id} resumes"), move || cluster.resume(id));
         }
         is_suspended
     }
@@ -342,7 +342,7 @@ impl SimNemesis {
         let provers = self.provers.clone();
         let is_suspended = provers.suspend(number);
         if is_suspended {
-            self.run_after(pause, format!("prover {} goes on", number + 1), move || provers.resume(number));
+            self.run_after(pause, format!("prover {} resumes", number + 1), move || provers.resume(number));
         }
         is_suspended
     }

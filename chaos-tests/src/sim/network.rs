@@ -417,7 +417,7 @@ impl Transport for Endpoint {
                 && !network.is_cut(&to, &from);
             if !reached {
                 sleep(CONNECT_TIMEOUT).await;
-                return Err(CallError::Unreachable("no answer to connecting".to_owned()));
+                return Err(CallError::Unreachable("no response to the connection attempt".to_owned()));
             }
             let listener =
                 network.listener(&to).ok_or_else(|| CallError::Unreachable("nobody listens there".to_owned()))?;

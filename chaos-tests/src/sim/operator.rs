@@ -86,7 +86,7 @@ impl Operator {
             let (change, deadline) = (ConfigurationChange::KeepHistory(keep_ms), Instant::now() + COMMAND_TIMEOUT);
             group.spawn(async move { replica.configure(change, deadline).await }).await.ok()?.ok()?;
         }
-        self.world.count_fault("a change of the history that is kept");
+        self.world.count_fault("a change of the history retention");
         Some(())
     }
 

@@ -255,7 +255,7 @@ impl Provers {
                 world.tally("a prover names the node that spoils signatures");
             }
             if let Some(stuck) = metrics.stuck_reason {
-                world.violation(Property::Attestations, format!("{} does not go on: {stuck}", machine.address));
+                world.violation(Property::Attestations, format!("{} makes no progress: {stuck}", machine.address));
             }
             if !metrics.faulty_nodes.is_empty() {
                 let message =

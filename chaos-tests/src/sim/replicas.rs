@@ -84,7 +84,7 @@ pub(super) async fn check(
 enum HistoryGap {
     /// The batch was pruned before it was observed. Log time can jump with the clocks, and a batch that is applied
     /// together with a much later batch is then pruned immediately.
-    #[error("batch {0} was forgotten before anybody saw it")]
+    #[error("batch {0} was pruned before it was observed")]
     PrunedBeforeObserved(u64),
     #[error("{0}")]
     Lost(String),
@@ -169,8 +169,7 @@ fn compare_tables(world: &Simulation, id: NodeId, replica: &Replica, model: &Log
         let reported = reported.map(|found| found.and_then(|(batch, position)| batch.records.get(position).cloned()));
         if !matches!(&reported, Ok(reported) if reported.as_ref() == retained) {
             let name = record.transaction;
-            let message =
-                format!("node {id} says that {name} became {reported:?}, and what it remembers is {retained:?}");
+            let message = format!("node {id} says that {name} became {reported:?}, and it retains {retained:?}");
             world.violation(Property::EqualReplicas, message);
         }
     }

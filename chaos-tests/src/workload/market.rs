@@ -19,7 +19,7 @@ use seams::sync::Mutex;
 use seams::Clock;
 
 use crate::history::ReportedOutcome;
-use crate::rng::{SeededRng, lock};
+use crate::rng::SeededRng;
 
 /// Number of parties that trade.
 const PARTY_COUNT: u64 = 6;

@@ -18,13 +18,13 @@ fn queued_instructions_settle_once_as_written_and_on_time_through_crashes() {
     let reports = simulate_many(seed_count().div_ceil(4), &with_settlement_day(1));
     for (label, minimum) in [
         ("an instruction settles", 100),
-        ("an instruction settles after it has lacked funds", 30),
+        ("an instruction settles after a shortfall", 30),
         ("an instruction settles after its approval", 3),
         ("an instruction settles when its date has come", 1),
         ("an instruction is cancelled", 3),
         ("an instruction expires", 1),
         ("an author is refused the approval", 1),
-        ("a change comes too late by a moment", 1),
+        ("a change comes just too late", 1),
         ("a trade settles at one desk", 10),
         ("a trade settles between two desks", 10),
         ("a trade finds its match among equal ones", 1),

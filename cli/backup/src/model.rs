@@ -211,7 +211,7 @@ async fn slow_restore(shared: SharedSimulation, rights: AccessRights, duration: 
     let may_fail = rights == AccessRights::ReadOnly && started.elapsed() > grace_period(RETENTION);
     simulation.require(restored.is_ok() || may_fail, || format!("a running restore failed: {restored:?}"));
     if simulation.required_restore_points().first() != Some(&target) {
-        simulation.count("restores that outlasted their moment");
+        simulation.count("restores that outlasted their restore point");
     }
 }
 
@@ -228,9 +228,9 @@ async fn check_restore_points(shared: &SharedSimulation) {
     let is_listed =
         |target: &&Head| listed.iter().any(|(first, last)| (first.batch..=last.batch).contains(&target.batch));
     let unlisted = required_restore_points.len() - required_restore_points.iter().filter(is_listed).count();
-    shared
-        .get()
-        .require(unlisted == 0, || format!("one of the moments is lost, with {unlisted} missing from the list"));
+    shared.get().require(unlisted == 0, || {
+        format!("one of the restore points is lost, with {unlisted} missing from the list")
+    });
     for target in [*oldest, random_point, *newest] {
         let restored = restore(process.repository(), target, Duration::ZERO).await;
         shared.get().require(restored.is_ok(), || format!("batch {} is lost: {restored:?}", target.batch));

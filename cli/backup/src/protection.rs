@@ -66,7 +66,7 @@ impl ObjectProtection {
 
 impl std::fmt::Debug for ObjectProtection {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("Seal").finish_non_exhaustive()
+        formatter.debug_struct("ObjectProtection").finish_non_exhaustive()
     }
 }
 

@@ -13,7 +13,7 @@ use super::tables::View;
 pub(super) struct InMemoryView<'a>(pub(super) View<'a>);
 
 #[derive(Debug, thiserror::Error)]
-#[error("the answer may be on disk")]
+#[error("the result may be on disk")]
 struct DiskReadNeeded;
 
 fn disk_read_needed<T>() -> Result<T, ViewFault> {

@@ -124,10 +124,10 @@ macro_rules! rights {
             type Rejection = HttpFailure;
 
             async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, HttpFailure> {
-                let by: Option<&Arc<Principal>> = parts.extensions.get();
-                let by = by.ok_or_else(|| Problem::new(ProblemKind::Unauthenticated, "the route is missing its authentication layer"))?;
-                by.token.may(TokenRight::$right)?;
-                Ok(Self(Arc::clone(by)))
+                let principal: Option<&Arc<Principal>> = parts.extensions.get();
+                let principal = principal.ok_or_else(|| Problem::new(ProblemKind::Unauthenticated, "the route is missing its authentication layer"))?;
+                principal.token.require_right(TokenRight::$right)?;
+                Ok(Self(Arc::clone(principal)))
             }
         }
     )+};

@@ -227,10 +227,10 @@ async fn services_are_listed_to_clients_of_both_versions_of_reflection() {
             let mut stub = $version::server_reflection_client::ServerReflectionClient::new(channel.clone());
             let wanted = $version::server_reflection_request::MessageRequest::ListServices(String::new());
             let request = $version::ServerReflectionRequest { host: String::new(), message_request: Some(wanted) };
-            let answers = stub.server_reflection_info(futures::stream::iter([request])).await.unwrap();
-            let answer = answers.into_inner().message().await.unwrap().unwrap().message_response.unwrap();
-            let $version::server_reflection_response::MessageResponse::ListServicesResponse(list) = answer else {
-                panic!("{answer:?}")
+            let responses = stub.server_reflection_info(futures::stream::iter([request])).await.unwrap();
+            let response = responses.into_inner().message().await.unwrap().unwrap().message_response.unwrap();
+            let $version::server_reflection_response::MessageResponse::ListServicesResponse(list) = response else {
+                panic!("{response:?}")
             };
             listed(list.service.into_iter().map(|service| service.name).collect());
         }};

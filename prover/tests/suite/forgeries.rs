@@ -93,8 +93,11 @@ fn assert_refuted(count: usize) {
             }
         }
     }
-    assert!(forgeries >= count && harmless_changes > count / 100, "{forgeries} lies, {harmless_changes} truths");
-    println!("{forgeries} lies refuted, {harmless_changes} truths proved");
+    assert!(
+        forgeries >= count && harmless_changes > count / 100,
+        "{forgeries} forgeries, {harmless_changes} truths"
+    );
+    println!("{forgeries} forgeries refuted, {harmless_changes} truths proved");
 }
 
 proptest! {

@@ -190,7 +190,7 @@ impl SimCluster {
             let offered = advice.split_once("offers the state ").and_then(|(_, rest)| rest.get(..64)?.parse().ok());
             if offered.is_some() && self.crash(id) {
                 self.machine(id).process().accepted_state = offered;
-                self.0.world.tally("the operator vouches for a state");
+                self.0.world.tally("the operator accepts a state");
                 self.start(id).await;
             }
         }

@@ -272,7 +272,7 @@ impl SimCluster {
                 ..NodeStatus::default()
             })
         };
-        let no_response = || Problem::new(ProblemKind::Unreachable, "the node does not answer");
+        let no_response = || Problem::new(ProblemKind::Unreachable, "the node does not respond");
         Box::new(move |node| {
             fetch_status(cluster.clone(), node).map(move |status| status.ok_or_else(no_response)).boxed()
         })

@@ -344,7 +344,7 @@ impl Callers {
         self.auditor.check(Property::CorrectResponses, is_true, || {
             let (at, number, booked) = (desk.address(), order.number, self.auditor.describe_bookings(order.number));
             format!(
-                "{at} is asked for order {number} after batch {}, and answers {response}; {booked}",
+                "{at} is asked for order {number} after batch {}, and responds {response}; {booked}",
                 started_at.batch
             )
         });

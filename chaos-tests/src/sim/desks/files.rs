@@ -126,12 +126,7 @@ impl Callers {
             }
         };
         auditor.check(Property::CorrectResponses, auditor.venue.was_true_since(attempt.started_at, is_true), || {
-            format!(
-                "{attempt} is answered {:?}: {}; {}",
-                report.status,
-                report.detail(),
-                auditor.describe_bookings(number)
-            )
+            format!("{attempt} returns {:?}: {}; {}", report.status, report.detail(), auditor.describe_bookings(number))
         });
     }
 }

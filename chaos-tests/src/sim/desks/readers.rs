@@ -228,7 +228,7 @@ pub(super) async fn check_scoped_read(callers: &Callers) {
     let Some((scoped, mut all)) = desk.call(list).await.flatten() else { return };
     all.retain(|record| record.legs.iter().any(|leg| [leg.payer, leg.receiver].contains(&bank)));
     callers.auditor.check(Property::Privacy, scoped == all, || {
-        format!("a confined caller sees {} settlements, and {} are its own", scoped.len(), all.len())
+        format!("a party-scoped caller sees {} settlements, and {} are its own", scoped.len(), all.len())
     });
 }
 

@@ -135,7 +135,7 @@ impl Auditor {
         let matches_state =
             |incarnation: &SimIncarnation, batch| self.matches_order_state(order, settlement, incarnation, batch);
         self.check(Property::CorrectResponses, self.venue.was_true_since(*started_at, matches_state), || {
-            format!("{attempt} is answered with {settlement}; {}", self.describe_bookings(order.number))
+            format!("{attempt} returns {settlement}; {}", self.describe_bookings(order.number))
         });
         let has_amounts = !matches!(step, OrderStep::Withdraw | OrderStep::Reject | OrderStep::Hold(_));
         let incarnations = self.venue.incarnations();
@@ -152,7 +152,7 @@ impl Auditor {
             self.check(
                 Property::AtMostOnce,
                 !(is_new_booking && moved_before && booking.moves_money()) || settlement.has_warnings(),
-                || format!("{attempt} moves money again, and its answer does not warn of that: {settlement}"),
+                || format!("{attempt} moves money again, and its response does not warn of that: {settlement}"),
             );
         }
     }

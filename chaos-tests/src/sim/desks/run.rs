@@ -78,7 +78,7 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
         };
         let has_recovered = timeout(RECOVERY_TIMEOUT, Box::pin(recovering)).await.is_ok();
         auditor.check(Property::Recovery, has_recovered, || {
-            format!("a desk does not pay or answer {RECOVERY_TIMEOUT:?} after the last fault")
+            format!("a desk does not pay or respond {RECOVERY_TIMEOUT:?} after the last fault")
         });
     }
     auditor.check_books();

@@ -46,7 +46,7 @@ impl InformedMembers {
 
 impl fmt::Debug for InformedMembers {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str("Witnesses")
+        out.write_str("InformedMembers")
     }
 }
 

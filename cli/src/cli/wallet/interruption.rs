@@ -92,7 +92,7 @@ impl WriteProgress {
                 (json!({ "outcome": "failed", "detail": { "message": text, "effect": "none" } }), text.to_owned())
             }
             WriteStage::ChangingPolicy => {
-                let text = format!("the command was interrupted: {UnknownChange}");
+                let text = format!("the command was interrupted: {UnknownChangeOutcome}");
                 (json!({ "outcome": "unknown", "detail": { "message": text, "effect": "unknown" } }), text)
             }
             WriteStage::Submitted(token) => {

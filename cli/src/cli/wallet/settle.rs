@@ -331,7 +331,7 @@ impl SettleArguments {
 
 /// Prints each line's report and writes the response file. If either output fails, the whole file is still settled.
 async fn report_results(run: FileRun, arguments: &SettleArguments, json: bool) -> anyhow::Result<ExitCode> {
-    let FileRun { line_count: lines, reports, mut response_writer, .. } = run;
+    let FileRun { line_count: lines, reports, response: mut response_writer, .. } = run;
     let to_stdout = arguments.output.as_deref().is_some_and(is_standard_stream);
     let stdout = || -> Box<dyn Write + Send> { Box::new(io::stdout()) };
     let mut listing = ReportSink((!to_stdout).then(|| Ok(stdout())));

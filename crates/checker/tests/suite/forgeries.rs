@@ -49,9 +49,9 @@ fn the_checker_refutes_ten_thousand_forgeries_and_no_harmless_change() {
     }
     assert!(
         forgeries >= FORGERIES && harmless_changes > FORGERIES / 100,
-        "{forgeries} lies, {harmless_changes} truths"
+        "{forgeries} forgeries, {harmless_changes} truths"
     );
-    println!("{forgeries} lies refuted, {harmless_changes} truths accepted");
+    println!("{forgeries} forgeries refuted, {harmless_changes} truths accepted");
 }
 
 fn accept_all(claims: &collect::BatchClaims, replay: &mut Replay, transactions_max: usize) -> Result<(), Finding> {

@@ -215,13 +215,13 @@ fn injected_bugs_are_detected() {
 
 #[test]
 fn a_refutation_or_a_contradicting_proof_is_an_alarm_until_its_prover_is_removed() {
-    let refuted = Verdict::Refuted(Box::new(Counterexample::new(Invariant::Outcome, "somebody lied")));
+    let refuted = Verdict::Refuted(Box::new(Counterexample::new(Invariant::Outcome, "a node is faulty")));
     let forgeries: [&dyn Fn(&mut Findings); 3] = [
         &|findings| findings.verdict = refuted.clone(),
         &|findings| findings.statement.after.log_root = ledger::Hash::from_bytes([9; 32]),
         &|findings| findings.statement.evidence[0] = ledger::Hash::from_bytes([9; 32]),
     ];
-    for (forgery, expected_text) in forgeries.into_iter().zip(["somebody lied", "another head", "other evidence"]) {
+    for (forgery, expected_text) in forgeries.into_iter().zip(["a node is faulty", "another head", "other evidence"]) {
         let mut replica = TestReplica::new();
         let provers = vec![key(50).party(), key(51).party()];
         replica.apply(LogPayload::Configure(ConfigurationChange::AddProvers(provers)));
@@ -249,7 +249,7 @@ fn a_refutation_or_a_contradicting_proof_is_an_alarm_until_its_prover_is_removed
 /// Attesting to a batch without proving it does not count, nor does any proof after such a gap.
 #[test]
 fn only_batches_proved_without_a_gap_count_as_attested() {
-    let refuted = Verdict::Refuted(Box::new(Counterexample::new(Invariant::Outcome, "somebody lied")));
+    let refuted = Verdict::Refuted(Box::new(Counterexample::new(Invariant::Outcome, "a node is faulty")));
     let gaps: [&dyn Fn(&mut Findings); 3] = [
         &|findings| findings.verdict = Verdict::Inconclusive("too hard".to_owned()),
         &|findings| findings.verdict = refuted.clone(),

@@ -292,7 +292,7 @@ impl DayModel {
             (true, "an instruction settles"),
             (
                 instruction.reported_state == Some(QueuedState::LackingFunds),
-                "an instruction settles after it has lacked funds",
+                "an instruction settles after a shortfall",
             ),
             (allowed.iter().any(|it| it.is_approved.is_some()), "an instruction settles after its approval"),
             (

@@ -89,7 +89,7 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
         };
         let has_closed = timeout(RECOVERY_TIMEOUT, Box::pin(closing)).await.is_ok();
         users.model().check(Property::Recovery, has_closed, || {
-            format!("a desk does not answer {RECOVERY_TIMEOUT:?} after the last fault")
+            format!("a desk does not respond {RECOVERY_TIMEOUT:?} after the last fault")
         });
         reader.abort();
     }

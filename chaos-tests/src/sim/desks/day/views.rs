@@ -69,7 +69,7 @@ impl DayModel {
             .find(|(phrase, _)| detail.contains(phrase))
             .map_or(QueuedState::Expired, |(_, final_state)| final_state);
         if final_state == QueuedState::Settled && !start.had_settled {
-            self.world.tally("a change comes too late by a moment");
+            self.world.tally("a change comes just too late");
         }
         self.check_and_record_state(start, final_state);
     }
