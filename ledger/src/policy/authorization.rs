@@ -84,7 +84,7 @@ impl Authorization {
                 Err(AuthorizationFault::ForeignKey(*key))
             };
         }
-        match policy.spend.missing_signature_count(signatures) {
+        match policy.spend.missing(signatures) {
             0 => Ok(()),
             missing => Err(AuthorizationFault::ShortQuorum(missing)),
         }

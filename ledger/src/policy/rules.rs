@@ -31,7 +31,7 @@ impl Quorum {
 
     /// How many more of the quorum's keys must sign. Does not verify the signatures.
     #[must_use]
-    pub fn missing_signature_count(&self, signatures: &KeySignatures) -> usize {
+    pub fn missing(&self, signatures: &KeySignatures) -> usize {
         let signed = self.keys.iter().filter(|key| signatures.contains_key(key)).count();
         if signed > 0 && is_injected(InjectedBug::ShortQuorumAccepted) {
             return 0;

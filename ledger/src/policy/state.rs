@@ -206,7 +206,7 @@ fn check_signers(
     quorum: &Quorum,
 ) -> Result<(), ChangeRefusal> {
     let (signatures, new) = (&signed.signatures, signed.change.action.policy());
-    let require = |role, quorum: &Quorum| match quorum.missing_signature_count(signatures) {
+    let require = |role, quorum: &Quorum| match quorum.missing(signatures) {
         0 => Ok(()),
         missing => Err(ChangeRefusal::ShortQuorum { role, missing }),
     };

@@ -35,7 +35,7 @@ const SUBMISSIONS_MAX: usize = 50_000;
 
 /// One submission, or several.
 #[derive(Debug, Deserialize, ToSchema)]
-#[schema(as = SubmissionExecutor)]
+#[schema(as = Submissions)]
 #[serde(deny_unknown_fields)]
 struct SubmitBody {
     /// One submission: the canonical bytes of its transactions, in hexadecimal or base64.

@@ -237,7 +237,7 @@ impl SigningRequest {
         let signed = self.signatures_for_member(0);
         let missing = self.quorums().into_iter().map(|(role, quorum)| MissingSignatures {
             role,
-            count: quorum.missing_signature_count(&signed),
+            count: quorum.missing(&signed),
             eligible_keys: quorum.keys.into_iter().filter(|key| !signed.contains_key(key)).collect(),
         });
         missing.filter(|missing| missing.count > 0).collect()
