@@ -1,4 +1,4 @@
-//! Stateful validation and the state transition: applies an admitted bundle to the unspent set.
+//! Stateful validation and the state transition: applies a certified bundle to the UTXO set.
 //!
 //! ```text
 //! without state: bytes ─► decode and hash ─► components (linked by outputs and terms that change)
@@ -6,8 +6,8 @@
 //!                ─► resolve (parallel over components, serial inside) ─► effects (in order: records, leaves, net changes)
 //! ```
 //! When transactions spend the same output, the first in the log wins. The result does not depend on the number of
-//! threads, because log positions are assigned before outcomes are known, and no component changes anything that
-//! another component reads.
+//! threads, because log positions are assigned before outcomes are known, and conflicting transactions are executed
+//! serially, in one component of the conflict graph.
 
 mod decode;
 mod component;
@@ -100,8 +100,11 @@ impl<'a> AdmittedBundle<'a> {
         Ok(Self { bytes, layout, verdicts: Cow::Borrowed(verdicts) })
     }
 
-    /// Reconstructs a previously admitted bundle, so that a restore can apply it again. Certificates are not stored, so
-    /// a submission counts as valid if `sequenced` lists any of its members. The other submissions had no effect.
+    /// Reconstructs a previously applied bundle, so that a restore can apply it again. `sequenced` lists the indices of
+    /// the transactions that were assigned log positions.
+    ///
+    /// Validator certificates are not stored, so a submission is treated as valid if any of its transactions was
+    /// sequenced. The other submissions had no effect.
     ///
     /// # Errors
     /// Fails if the bundle is malformed.
@@ -117,8 +120,8 @@ impl<'a> AdmittedBundle<'a> {
         Ok(Self { bytes, layout, verdicts })
     }
 
-    /// Checks that every transaction certified as valid belongs to this ledger. A certificate does not identify its
-    /// ledger, so a validator key that two ledgers share would otherwise certify for both.
+    /// Checks that every transaction certified as valid belongs to this ledger. Validator certificates contain no
+    /// ledger id, so they could otherwise be reused on another ledger that has the same validator key.
     ///
     /// # Errors
     /// Fails if a transaction that is certified as valid belongs to another ledger.
@@ -134,25 +137,25 @@ impl<'a> AdmittedBundle<'a> {
         }
     }
 
-    /// The positions of submissions and transactions in the bundle.
+    /// Returns the locations of the submissions and transactions in the bundle's bytes.
     #[must_use]
     pub const fn layout(&self) -> &BundleLayout {
         &self.layout
     }
 }
 
-/// The conditions under which a batch is applied.
+/// The parameters needed to apply a batch, such as its first log position, log time and protocol version.
 #[derive(Debug, Clone, Copy)]
 pub struct BatchContext<'a> {
     /// The log position of the batch's first transaction.
     pub next: Sequence,
     /// The batch's log time.
     pub log_time: LogTime,
-    /// The limits of the protocol.
+    /// The protocol's size and count limits on transactions and bundles.
     pub limits: &'a Limits,
     /// The maximum validity period of a transaction, in milliseconds.
     pub validity_ms_max: u64,
-    /// The extent of the retained history that is available for lookups.
+    /// The history retention state, which determines whether a transaction's outcome may have been pruned.
     pub history: &'a KeptHistory,
     /// The active protocol version.
     pub protocol: Protocol,
@@ -170,8 +173,8 @@ pub enum MemberResult {
         /// The latest `valid_until` that would have been accepted.
         latest: LogTime,
     },
-    /// The transaction, or a member of its atomic group, expired so long ago that its outcome may have been pruned. It
-    /// is not sequenced now, but may have been earlier.
+    /// The transaction was not sequenced, because it (or a member of its atomic group) expired before the retained
+    /// history. It may have an earlier outcome that has been pruned.
     Forgotten,
     /// The transaction was sequenced in an earlier batch, and its original outcome is final.
     Duplicate {
@@ -195,10 +198,10 @@ pub struct ConsumedOutput {
     pub born_in_batch: bool,
 }
 
-/// All effects of a batch.
+/// The outcomes and state changes that result from applying a batch.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct BatchEffects {
-    /// One result per member of the bundle.
+    /// The result of each transaction in the bundle, in bundle order.
     pub results: Vec<MemberResult>,
     /// The outcomes of the transactions that this batch sequenced, in order.
     pub records: Vec<OutcomeRecord>,
@@ -208,18 +211,19 @@ pub struct BatchEffects {
     pub created: Vec<LiveOutput>,
     /// Outputs that were consumed, in order of consumption.
     pub consumed: Vec<ConsumedOutput>,
-    /// The ids of settled terms and the index keys of committed notes, each with its transaction's log position, in log
-    /// order.
+    /// The ids of the terms that the batch settled and of the notes that it committed, in log order. Each id is paired
+    /// with its transaction's log position.
     pub settled: Vec<(TermsId, Sequence)>,
     /// The committed asset descriptions, each with its transaction's log position, in log order.
     pub descriptions: Vec<(AssetDescription, Sequence)>,
-    /// Terms whose locked funds were returned, in order.
+    /// The allocation refunds in this batch, in log order, each with the id of the allocation's terms.
     pub refunds: Vec<(TermsId, Refund)>,
     /// The log time by which all transactions that this batch sequenced have expired.
     pub expired_by: LogTime,
 }
 
-/// Applies an admitted bundle to the state that `view` shows, on a ledger without signing policies.
+/// Applies a bundle whose certificates have been checked to the ledger state in `view`. Does not support signing
+/// policies.
 ///
 /// # Errors
 /// Fails if the state cannot be read, or if a transaction uses signing policies. The batch's result is then unknown,
@@ -236,7 +240,7 @@ pub fn apply(
     apply_decoded(view, threads, context, &DecodedBundle::decode(bundle, threads, context.protocol))
 }
 
-/// The part of [`apply`] that depends on the state.
+/// Applies a bundle that is already decoded. This is the stateful part of [`apply`].
 ///
 /// # Errors
 /// Fails under the same conditions as [`apply`].
@@ -255,10 +259,10 @@ pub fn apply_decoded(
     apply_with_policies(view, &PolicyTable::default(), threads, context, bundle).map(|(effects, _)| effects)
 }
 
-/// Applies a decoded bundle to the state that `view` and `policies` show.
+/// Applies a decoded bundle to the ledger state in `view`, enforcing the signing policies in `policies`.
 ///
 /// # Errors
-/// If the state cannot be read.
+/// Fails if the ledger state cannot be read.
 ///
 /// # Panics
 /// Panics under the same conditions as [`apply_decoded`].
@@ -289,11 +293,11 @@ pub fn apply_with_policies(
     Ok((effects, policies.effects))
 }
 
-/// Computes the outputs that a command creates from its selected inputs. Readers of the history need this, because it
-/// stores a command only with the outputs that the command consumed.
+/// Computes the outputs that a command creates from its selected inputs. Readers of the history need this, because the
+/// history stores a command's inputs but not its outputs.
 ///
 /// # Errors
-/// If the chosen outputs do not cover the command.
+/// Fails if the inputs in `chosen` are insufficient for the command's payments.
 pub fn command_outputs(
     id: &TransactionId,
     command: &Command,
@@ -315,8 +319,8 @@ struct SequencedMember {
 struct SequencedSubmission {
     /// The submission's newly sequenced transactions, as a range of [`SequencedBundle::transactions`].
     transaction_range: Range<usize>,
-    /// The index of the first group member that was already sequenced, if any. It causes the other members to be
-    /// rejected.
+    /// The index of the first transaction in the submission that was already sequenced, if any. The rest of its atomic
+    /// group is then rejected.
     first_duplicate: Option<usize>,
 }
 
@@ -426,7 +430,7 @@ fn unspent_output(
 }
 
 impl MemberResult {
-    /// The name of [`Self::Rejected`] in release 0.1.0.
+    /// An alias of [`Self::Rejected`], for compatibility with release 0.1.0.
     #[deprecated = "use `Rejected`"]
     #[expect(non_upper_case_globals, reason = "it stands for a variant")]
     pub const Refused: Self = Self::Rejected;

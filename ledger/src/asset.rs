@@ -8,13 +8,14 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use crate::identifier::Party;
 
-/// Longest symbol, in bytes. Long enough for an ISIN (12) or a currency pair with a suffix.
+/// The maximum length of an asset symbol, in bytes. It fits an ISIN (12 bytes) or a currency pair with a suffix.
 pub const SYMBOL_BYTES_MAX: usize = 16;
 
 /// An asset's short name under its issuer: 1 to [`SYMBOL_BYTES_MAX`] ASCII letters, digits, `.`, `-` or `_`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Symbol {
-    // padded with zero bytes, which no symbol contains, so that symbols sort like their texts
+    // The symbol's text, padded with zero bytes. No symbol contains a zero byte, so the arrays sort in the same order
+    // as the texts.
     bytes: [u8; SYMBOL_BYTES_MAX],
 }
 
@@ -29,7 +30,7 @@ impl Symbol {
     /// The symbol as text.
     #[must_use]
     pub fn as_str(&self) -> &str {
-        // the constructor accepts only ASCII
+        // The conversion cannot fail, because the constructor accepts only ASCII.
         std::str::from_utf8(self.unpadded()).unwrap_or_default()
     }
 
@@ -77,7 +78,7 @@ impl fmt::Debug for Symbol {
     }
 }
 
-// One length byte, then the text. Every symbol has exactly one encoding, and nothing else decodes.
+// A symbol is encoded as one length byte followed by its text. Decoding accepts only this canonical form.
 impl BorshSerialize for Symbol {
     fn serialize<W: Write>(&self, writer: &mut W) -> io::Result<()> {
         let text = self.unpadded();

@@ -10,9 +10,9 @@ use crate::terms::Terms;
 use crate::transaction::{Body, Command, Input, Intent, Unlock};
 
 impl OutcomeRecord {
-    /// Returns the parties that may read this record's transaction, possibly with duplicates. These are its signers
-    /// and, if it committed, the parties whose holdings it changes or that its terms name.
-    /// [`BatchUpdate::counterparties`] returns the rest of the audience.
+    /// Returns the parties that may read this record's transaction, possibly with duplicates. The signers always may.
+    /// If the transaction committed, so may the holders of its inputs and outputs and the parties to its terms.
+    /// [`BatchUpdate::counterparties`] returns the remaining readers.
     pub fn audience<'a>(&self, body: &'a Body) -> impl Iterator<Item = Party> + use<'a> {
         let involved = self.outcome.is_committed().then(|| involved_parties(&body.intent));
         body.signers.iter().copied().chain(involved.into_iter().flatten())
@@ -20,8 +20,8 @@ impl OutcomeRecord {
 }
 
 impl BatchUpdate {
-    /// Maps the log position of each transaction that consumes allocations to the parties to those allocations' terms.
-    /// A withdrawal or expiry transaction does not list these parties itself.
+    /// Returns the counterparties of each transaction that consumes allocations, keyed by log position. They come from
+    /// the allocations' terms, which a withdrawal or expiry transaction does not include.
     #[must_use]
     pub fn counterparties(&self) -> BTreeMap<Sequence, BTreeSet<Party>> {
         let mut counterparties = BTreeMap::<Sequence, BTreeSet<Party>>::new();
@@ -35,7 +35,8 @@ impl BatchUpdate {
 }
 
 impl Intent {
-    /// Whether the transaction withdraws or expires an allocation, which it does without including the terms.
+    /// Whether the transaction withdraws or expires an allocation. These actions omit the terms, so the transaction
+    /// does not identify the counterparties.
     #[must_use]
     pub fn has_unnamed_counterparties(&self) -> bool {
         let is_unnamed = |input: &Input| matches!(input.unlock, Unlock::Withdraw | Unlock::Expire);
@@ -44,8 +45,8 @@ impl Intent {
 }
 
 impl Terms {
-    /// Whether `self` and `other` have the same parties, so that combining them in one transaction does not widen the
-    /// audience.
+    /// Whether `self` and `other` have the same parties. If so, both sets of terms can share a transaction without
+    /// being disclosed to any additional party.
     #[must_use]
     pub fn has_parties_of(&self, other: &Self) -> bool {
         let is_within =

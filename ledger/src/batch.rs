@@ -1,5 +1,5 @@
-//! Batches as nodes store and serve them: the bundle, its outcomes, and data that its transactions do not contain
-//! themselves.
+//! The batch records that nodes store and serve. Each record contains a bundle, its outcomes, and details of the
+//! consumed outputs that the transactions omit.
 //!
 //! A record is not authenticated. Trust it only if it comes from the local disk, or after recomputing its outcomes with
 //! the `checker` crate.
@@ -38,26 +38,26 @@ pub struct BatchFault(pub &'static str);
 pub struct BatchRecord {
     /// The head after the batch.
     pub head: Head,
-    /// The bundle's bytes exactly as they were sequenced, possibly packed. Empty for a configuration change.
+    /// The bundle's bytes exactly as they were sequenced, possibly compressed. Empty for a configuration change.
     #[borsh(deserialize_with = "crate::identifier::read_bytes")]
     pub bundle: Vec<u8>,
     /// The outcomes of the transactions that this batch sequenced, in log order.
     pub records: Vec<OutcomeRecord>,
-    /// For each record, the index of its member in the bundle.
+    /// For each outcome record, the index of its transaction in the bundle.
     members: Vec<u32>,
     /// The outputs that commands consumed, in order. They are stored because a command does not list its inputs.
     chosen: Vec<StoredOutput>,
-    /// For each input of a committed `Movements` transaction, in order, the log position of the transaction that
-    /// created it. The consuming transaction contains all other data about the input.
+    /// The log position at which each explicit input was created, for all committed transactions in order. All other
+    /// data about an input is in the transaction that consumes it.
     creators: Vec<Sequence>,
     /// The configuration change that this batch applied, if any.
     #[borsh(serialize_with = "write_change", deserialize_with = "read_change")]
     pub change: Option<ConfigurationChange>,
 }
 
-/// Encodes `change` as an `Option`, except that a change that activates protocol 7 or later uses that version as its
-/// tag instead of 1. A prover or auditor whose binary predates the new rules therefore stops at this record, instead of
-/// reporting violations of the old rules.
+/// Encodes an optional configuration change. The tag byte is normally 0 or 1, but for an upgrade to protocol 7 or later
+/// it is the new version. An outdated prover or auditor then fails to decode the record, instead of reporting false
+/// violations under the old rules.
 fn write_change<W: Write>(change: &Option<ConfigurationChange>, writer: &mut W) -> io::Result<()> {
     change_tag(change.as_ref()).serialize(writer)?;
     change.as_ref().map_or(Ok(()), |change| change.serialize(writer))
@@ -98,7 +98,7 @@ struct StoredOutput {
     contract: Contract,
 }
 
-/// A batch's changes of the unspent set, as update streams send them.
+/// A batch's changes to the UTXO set, in the form that is streamed to subscribers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BatchUpdate {
     /// The head after the batch.
@@ -107,9 +107,9 @@ pub struct BatchUpdate {
     pub created: Vec<LiveOutput>,
     /// The consumed outputs, each with the log position of its spender, in order.
     pub consumed: Vec<(LiveOutput, Sequence)>,
-    /// Terms proposed, with the allocations locked to them.
+    /// The terms that the batch proposed, each with the allocations that were created to fund them.
     pub proposals: Vec<(TermsEntry, Vec<LiveOutput>)>,
-    /// Allocations settled or rejected, with the parties to their terms.
+    /// Maps each allocation that the batch settled or rejected to the parties named in the allocation's terms.
     pub revealed: BTreeMap<OutputId, BTreeSet<Party>>,
     /// The settlement events of the batch's transactions, in log order.
     pub events: Vec<SettlementEvent>,
@@ -118,20 +118,21 @@ pub struct BatchUpdate {
 /// The terms that a batch settled or refunded, in order.
 #[derive(Debug, Default)]
 pub struct ClosedTerms {
-    /// The ids of settled terms and the index keys of committed notes, each with the log position of its transaction.
+    /// The ids of settled terms and committed notes, each with the log position of its transaction.
     pub settled: Vec<(TermsId, Sequence)>,
-    /// One entry for each returned allocation.
+    /// The refund of each returned allocation, with the id of the allocation's terms.
     pub refunds: Vec<(TermsId, effects::Refund)>,
 }
 
 impl BatchRecord {
-    /// The record of a batch, and the results for the members of its bundle.
+    /// Builds the batch record for an applied bundle. Also returns the result of each transaction in the bundle.
     ///
     /// # Panics
-    /// If the bundle has 2^32 members, which the limits forbid.
+    /// Panics if the bundle has 2^32 transactions or more, which the protocol limits prevent.
     pub fn of_bundle(head: Head, bundle: Vec<u8>, effects: BatchEffects) -> (Self, Vec<MemberResult>) {
         let mut members = vec![0; effects.records.len()];
-        // several members can have the same record: the first one was sequenced, and the others repeat it
+        // Iterate in reverse, so that a transaction that occurs several times in the bundle is mapped to its first
+        // occurrence.
         for (member, result) in effects.results.iter().enumerate().rev() {
             if let MemberResult::Sequenced(record) = result
                 && let Some(slot) = members.get_mut(*record)
@@ -161,7 +162,7 @@ impl BatchRecord {
         )
     }
 
-    /// The record of a change of the configuration.
+    /// Builds the batch record for a configuration change.
     #[must_use]
     pub const fn of_configuration(head: Head, change: ConfigurationChange) -> Self {
         Self {
@@ -187,7 +188,7 @@ impl BatchRecord {
         bytes
     }
 
-    /// For each record, the index of its member in the bundle.
+    /// Returns, for each outcome record, the index of its transaction in the bundle.
     #[must_use]
     pub fn members(&self) -> &[u32] {
         &self.members
@@ -205,8 +206,8 @@ impl BatchRecord {
         self.chosen.len().saturating_mul(COMMAND_INPUT_BYTES)
     }
 
-    /// Returns, for each input of a committed `Movements` transaction, in order, the log position of the transaction
-    /// that created it. The consuming transaction contains all other data about the input.
+    /// Returns the log position at which each explicit input was created, for all committed transactions in order. All
+    /// other data about an input is in the transaction that consumes it.
     #[must_use]
     pub fn creators(&self) -> &[Sequence] {
         &self.creators
@@ -219,33 +220,33 @@ impl BatchRecord {
         self.records.get(usize::try_from(sequence.get().checked_sub(first)?).ok()?)
     }
 
-    /// The canonical bytes of the transaction of the record at `position` in [`Self::records`].
+    /// Returns the canonical bytes of the transaction at index `position` in [`Self::records`].
     #[must_use]
     pub fn transaction_bytes(&self, position: usize, limits: &Limits) -> Option<Vec<u8>> {
         let (bundle, layout) = self.unpacked(limits).ok()?;
         bundle.get(self.member_range(position, &layout)?).map(<[u8]>::to_vec)
     }
 
-    /// The unpacked bundle, and the positions of its parts.
+    /// Returns the decompressed bundle, and the locations of the submissions and transactions within it.
     ///
     /// # Errors
-    /// If the bundle is not valid.
+    /// Fails if the stored bundle is malformed or exceeds the limits.
     pub fn unpacked(&self, limits: &Limits) -> Result<(Cow<'_, [u8]>, BundleParts), BundleFault> {
         let bundle = bundle::unpack(&self.bundle, limits)?;
         let layout = BundleParts::read(&bundle, limits)?;
         Ok((bundle, layout))
     }
 
-    /// The byte range of the transaction of the record at `position`.
+    /// Returns the byte range within the bundle of the transaction at index `position` in [`Self::records`].
     fn member_range(&self, position: usize, layout: &BundleParts) -> Option<Range<usize>> {
         let member = usize::try_from(*self.members.get(position)?).ok()?;
         layout.members().get(member).cloned()
     }
 
-    /// The transactions of the records, in order.
+    /// Decodes the transactions that this batch sequenced, in log order.
     ///
     /// # Errors
-    /// If the stored bundle does not decode.
+    /// Fails if the stored bundle cannot be decoded.
     pub fn transactions(&self, limits: &Limits) -> Result<Vec<ReceivedTransaction>, BatchFault> {
         if self.records.is_empty() {
             return Ok(Vec::new());
@@ -254,7 +255,7 @@ impl BatchRecord {
         (0..self.records.len()).map(|position| self.decode_transaction(position, &bundle, &layout)).collect()
     }
 
-    /// The transaction of the record at `position`.
+    /// Decodes the transaction at index `position` in [`Self::records`].
     fn decode_transaction(
         &self,
         position: usize,
@@ -269,7 +270,7 @@ impl BatchRecord {
     /// Returns the terms proposed by the transactions whose indices in [`Self::records`] are `positions`.
     ///
     /// # Errors
-    /// If the stored bundle does not decode.
+    /// Fails if the stored bundle cannot be decoded.
     pub fn proposed(
         &self,
         positions: &BTreeSet<usize>,
@@ -290,7 +291,7 @@ impl BatchRecord {
     /// The terms that the batch settled or refunded.
     ///
     /// # Errors
-    /// If the stored bundle does not decode.
+    /// Fails if the stored bundle cannot be decoded.
     pub fn closed_terms(&self, limits: &Limits) -> Result<ClosedTerms, BatchFault> {
         let mut closed = ClosedTerms::default();
         let transactions = self.records.iter().zip(self.transactions(limits)?);
@@ -304,10 +305,10 @@ impl BatchRecord {
         Ok(closed)
     }
 
-    /// The batch's changes of the unspent set, taken from its committed transactions.
+    /// Computes the batch's changes to the UTXO set from its committed transactions.
     ///
     /// # Errors
-    /// If the stored bundle does not decode.
+    /// Fails if the stored bundle cannot be decoded.
     pub fn update(&self, limits: &Limits) -> Result<BatchUpdate, BatchFault> {
         let mut update = BatchUpdate {
             head: self.head,
@@ -382,7 +383,8 @@ fn proposals(terms: &[TermsEntry], created: &[LiveOutput]) -> Vec<(TermsEntry, V
     proposed.map(|entry| (entry.clone(), locked_to(entry))).collect()
 }
 
-/// Consumed allocations whose terms the transaction reveals, with the parties to those terms.
+/// Returns the id of each allocation that the transaction settles or rejects, with the parties named in the
+/// allocation's terms.
 fn revealed(movements: &Movements) -> impl Iterator<Item = (OutputId, BTreeSet<Party>)> {
     let concluded = movements.terms.iter().filter(|entry| entry.action != TermsAction::Propose);
     concluded.flat_map(|entry| {

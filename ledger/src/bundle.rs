@@ -20,7 +20,7 @@ use crate::quantity::Sequence;
 
 pub use packing::{is_packed, pack, unpack, unpacked_bytes};
 
-/// The layout's version.
+/// The version byte of the uncompressed bundle format.
 const VERSION: u8 = 1;
 
 /// Why bytes are not a valid bundle.
@@ -51,7 +51,7 @@ pub struct BundleParts {
     members: Vec<Range<usize>>,
 }
 
-/// The parts of a bundle, and its digest.
+/// A bundle's digest, and the locations of the submissions and transactions in its bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BundleLayout {
     digest: BundleDigest,
@@ -62,13 +62,13 @@ impl BundleLayout {
     /// Reads the layout of `bytes` and hashes them.
     ///
     /// # Errors
-    /// If the bytes are not a bundle, or exceed the limits.
+    /// Fails if the bytes are not a valid bundle, or exceed the limits.
     pub fn read(bytes: &[u8], limits: &Limits) -> Result<Self, BundleFault> {
         let parts = BundleParts::read(bytes, limits)?;
         Ok(Self { digest: BundleDigest::of(bytes), parts })
     }
 
-    /// The digest of the bytes that were read.
+    /// Returns the digest of the bundle's encoded bytes.
     #[must_use]
     pub const fn digest(&self) -> BundleDigest {
         self.digest
@@ -91,7 +91,7 @@ impl BundleParts {
     /// Finds the submissions and transactions in `bytes`.
     ///
     /// # Errors
-    /// If the bytes are not a bundle, or exceed the limits.
+    /// Fails if the bytes are not a valid bundle, or exceed the limits.
     pub fn read(bytes: &[u8], limits: &Limits) -> Result<Self, BundleFault> {
         if bytes.len() > limits.bundle_bytes_max {
             return Err(BundleFault::TooLarge("bytes"));
@@ -137,7 +137,7 @@ impl BundleParts {
     }
 }
 
-/// Writes a bundle.
+/// Builds an encoded bundle by appending submissions.
 #[derive(Debug)]
 pub struct BundleBuilder {
     bytes: Vec<u8>,
@@ -166,7 +166,7 @@ impl BundleBuilder {
         self.transaction_count
     }
 
-    /// Size that a submission adds, in bytes.
+    /// Returns the number of bytes that a submission with these transactions adds to a bundle.
     #[must_use]
     pub fn submission_bytes<B: AsRef<[u8]>>(members: &[B]) -> usize {
         members.iter().fold(10, |sum: usize, member| sum.saturating_add(4).saturating_add(member.as_ref().len()))
@@ -182,7 +182,7 @@ impl BundleBuilder {
     /// Appends a submission.
     ///
     /// # Panics
-    /// If the submission has no members, or exceeds what the layout can express: callers check [`Self::fits`] first.
+    /// Panics if the submission is empty or too large to encode. Callers must check [`Self::fits`] first.
     pub fn push<B: AsRef<[u8]>>(&mut self, stamp: Sequence, members: &[B]) {
         assert!(!members.is_empty(), "a submission has members");
         let count = u16::try_from(members.len()).expect("the limits keep groups below 2^16 members");
@@ -197,7 +197,7 @@ impl BundleBuilder {
         self.transaction_count = self.transaction_count.saturating_add(members.len());
     }
 
-    /// The bundle's bytes.
+    /// Finishes the bundle and returns its encoded bytes.
     #[must_use]
     pub fn finish(mut self) -> Vec<u8> {
         if let Some(count) = self.bytes.get_mut(1..5) {

@@ -9,7 +9,8 @@ use injected_bugs::{InjectedBug, is_injected};
 use crate::identifier::{BundleDigest, Party, canonical_bytes, tagged_hash};
 use crate::signature::{Signature, SignatureClaim, SigningKey, message};
 
-/// One bit per transaction of a bundle, in order; set if the transaction passed.
+/// A validator's results for a bundle, with one bit per transaction. A set bit means that the transaction passed
+/// stateless validation.
 ///
 /// Every list of verdicts has exactly one encoding: as few bytes as possible, the first transaction in the lowest bit of
 /// the first byte, and zeros in the unused bits. Anything else does not decode.
@@ -26,13 +27,13 @@ impl VerdictBitmap {
     /// Panics if there are 2^32 or more verdicts. A bundle holds only a few thousand.
     #[must_use]
     pub fn of(verdicts: &[bool]) -> Self {
-        // from the last verdict of a byte to the first, so that the first one ends up in the lowest bit
+        // Fold each byte's verdicts in reverse, so that the first verdict lands in the lowest bit.
         let pack = |verdicts: &[bool]| verdicts.iter().rev().fold(0_u8, |byte, passed| (byte << 1) | u8::from(*passed));
         let bits = verdicts.chunks(8).map(pack).collect();
         Self { transactions: u32::try_from(verdicts.len()).expect("bundles are small"), bits }
     }
 
-    /// The verdict on transaction `index`; `None` if the bundle has no such transaction.
+    /// Returns whether the transaction at `index` passed stateless validation, or `None` if `index` is out of range.
     #[must_use]
     pub fn passed(&self, index: usize) -> Option<bool> {
         if index >= self.len() {
@@ -55,7 +56,7 @@ impl VerdictBitmap {
         self.transactions == 0
     }
 
-    /// Whether no transaction passed.
+    /// Whether every transaction in the bundle failed stateless validation.
     #[must_use]
     pub fn none_passed(&self) -> bool {
         self.bits.iter().all(|byte| *byte == 0)
@@ -76,14 +77,14 @@ impl BorshDeserialize for VerdictBitmap {
     }
 }
 
-/// The statement that a validator signs.
+/// The content of a validator certificate: a bundle's digest, its validation results and the epoch.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub struct Attested {
     /// The bundle's digest.
     pub bundle: BundleDigest,
-    /// The validator's verdicts.
+    /// The stateless validation result of each transaction in the bundle.
     pub verdicts: VerdictBitmap,
-    /// The epoch of the validator set that was active.
+    /// The configuration epoch in which the bundle was validated.
     pub epoch: u64,
 }
 
@@ -105,7 +106,7 @@ impl Attested {
 pub struct Certificate {
     /// The validator's key.
     pub validator: Party,
-    /// The signed statement.
+    /// The bundle digest, validation results and epoch that the validator signed.
     pub attested: Attested,
     /// The signature by the validator's key.
     pub signature: Signature,
@@ -155,7 +156,7 @@ pub enum CertificateFault {
     /// The signer is not a validator.
     #[error("{0} is not a validator")]
     NotAValidator(Party),
-    /// The signature is not the validator's.
+    /// The certificate's signature is not valid for this validator key.
     #[error("a certificate from {0} has an invalid signature")]
     FalseSignature(Party),
     /// The certificates have different verdicts.
@@ -175,7 +176,7 @@ impl ValidatorSet {
     /// Returns the verdicts on which the certificates for this bundle agree.
     ///
     /// # Errors
-    /// If any certificate is invalid, or there are too few.
+    /// Fails if any certificate is invalid, or if there are too few certificates.
     pub fn admit<'a>(
         &self,
         bundle: &BundleDigest,

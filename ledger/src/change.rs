@@ -1,7 +1,8 @@
 //! Decodes the settings and governor-signed changes that are embedded in a [`ConfigurationChange`].
 //!
-//! [`ConfigurationChange`] is released and cannot gain variants, so settings and governor-signed changes are encoded as
-//! `RemoveProvers`. Match on [`DecodedChange`] instead of the raw change, which would show them as removed provers.
+//! [`ConfigurationChange`] cannot gain variants without breaking compatibility, so settings and governor-signed changes
+//! are encoded inside its `RemoveProvers` variant. Match on [`DecodedChange`] to avoid mistaking them for prover
+//! removals.
 //!
 //! This module is internal to the workspace, and is not covered by the compatibility promise.
 
@@ -10,7 +11,7 @@ use crate::governance::SignedChange;
 use crate::protocol::Protocol;
 use crate::setting::Setting;
 
-/// The meaning of a configuration change.
+/// A [`ConfigurationChange`] whose embedded setting or governor-signed change, if any, has been decoded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DecodedChange<'a> {
     /// An ordinary change, with no embedded setting or signed change.
@@ -22,7 +23,8 @@ pub enum DecodedChange<'a> {
 }
 
 impl<'a> DecodedChange<'a> {
-    /// Decodes a change under the active protocol. Before the protocol that introduced an encoding, its bytes are a plain removal.
+    /// Decodes a configuration change under the active `protocol`. An embedded setting or signed change that this
+    /// protocol does not support yet is treated as an ordinary `RemoveProvers`.
     #[must_use]
     pub fn decode(protocol: Protocol, change: &'a ConfigurationChange) -> Self {
         if let Some(signed) = SignedChange::of(change).filter(|_| protocol >= Protocol::GOVERNORS) {
@@ -31,8 +33,8 @@ impl<'a> DecodedChange<'a> {
         Setting::of(change).filter(|setting| protocol >= setting.protocol()).map_or(Self::Plain(change), Self::Setting)
     }
 
-    /// Decodes a change under the newest protocol, whichever protocol is active. A change that is recorded in a batch
-    /// took effect with this meaning.
+    /// Decodes a configuration change under the newest protocol, regardless of the active version. This is correct for
+    /// any change that has already taken effect and is recorded in a batch.
     #[must_use]
     pub fn decode_with_newest_protocol(change: &'a ConfigurationChange) -> Self {
         Self::decode(Protocol::NEWEST, change)

@@ -42,8 +42,8 @@ impl<'a> Checked<'a> {
     }
 }
 
-/// Checks submissions (single transactions or atomic groups), and verifies all their signatures in one batch.
-/// Returns one verdict per member, submission by submission.
+/// Runs stateless validation on submissions (single transactions or atomic groups), and verifies all their signatures
+/// in one batch. Returns each transaction's result, grouped by submission.
 #[must_use]
 pub fn check_submissions<'a>(
     submissions: &[&'a [ReceivedTransaction]],
@@ -167,7 +167,8 @@ fn propagate_group_rejection(verdicts: Vec<Result<(), Rejection>>) -> Vec<Result
     verdicts.into_iter().map(|verdict| verdict.and(Err(Rejection::GroupMemberRejected { member, code }))).collect()
 }
 
-/// Verifies the signatures of all transactions that passed so far in one batch, and one by one only if the batch fails.
+/// Rejects the otherwise valid transactions that have an invalid signature. All signatures are first verified in one
+/// batch, and transactions are checked individually only if that batch fails.
 fn reject_invalid_signatures(submissions: &[&[ReceivedTransaction]], verdicts: &mut [Vec<Result<(), Rejection>>]) {
     let passed = || {
         submissions.iter().zip(verdicts.iter()).flat_map(|(members, verdicts)| {
@@ -211,7 +212,7 @@ fn count(length: usize) -> u64 {
     u64::try_from(length).unwrap_or(u64::MAX)
 }
 
-/// Converts an index, which the limits keep below 2^16.
+/// Converts an index to `u16`, saturating on overflow. The protocol limits keep valid indices below 2^16.
 fn index(position: usize) -> u16 {
     u16::try_from(position).unwrap_or(u16::MAX)
 }

@@ -1,5 +1,4 @@
-//! The ledger's running cryptographic commitments. Each batch produces a new head, and may complete tiles of the Merkle
-//! log.
+//! The ledger's cryptographic commitments: the Merkle log, the UTXO set digest and the head. Every batch updates them.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use injected_bugs::{InjectedBug, is_injected};
@@ -48,10 +47,12 @@ impl Commitments {
         &self.log
     }
 
-    /// Adds one batch. Returns the tiles that it completed, which the caller has to store.
+    /// Updates the Merkle log, UTXO set digest and head with one batch. Returns the Merkle tiles that the batch
+    /// completed, which the caller must store.
     ///
     /// # Panics
-    /// If `log_time` is before that of the last batch: callers pass the largest log time so far.
+    /// Panics if `log_time` is earlier than the previous batch's log time. Callers must pass the largest log time so
+    /// far.
     #[must_use = "the caller must store completed tiles"]
     pub fn advance(&mut self, effects: &BatchEffects, log_time: LogTime, epoch: u64) -> Vec<(TileId, Vec<u8>)> {
         let tiles = self.log.append_all(&effects.leaves);

@@ -13,15 +13,15 @@ pub struct Position {
     pub asset: AssetType,
     /// The party whose signature spends the position.
     pub owner: Party,
-    /// The amount; never zero.
+    /// The amount held, in minor units. It is never zero.
     pub quantity: Quantity,
 }
 
-/// The issuer's permission for an owner to hold negative positions of an asset (bookkeeping treatment).
-/// Transactions that use the permission reference the grant without consuming it. Consuming the grant revokes it.
+/// An issuer's permission for a party to hold negative positions of an asset, for bookkeeping. Transactions use the
+/// grant as a reference input without consuming it. Consuming the grant revokes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub struct Grant {
-    /// The asset. Its issuer signs the grant and the revocation.
+    /// The asset of which negative positions are allowed. Its issuer must sign to create or revoke the grant.
     pub asset: AssetType,
     /// The party that may hold negative positions.
     pub owner: Party,
@@ -68,7 +68,8 @@ impl Contract {
         }
     }
 
-    /// The party among whose holdings the output is listed.
+    /// Returns the party whose balance includes this output: the owner of a position or grant, or the refund recipient
+    /// of an allocation.
     #[must_use]
     pub const fn holder(&self) -> Party {
         match self {

@@ -1,4 +1,4 @@
-//! Which batches are proved and archived.
+//! Types that report which batches have been proved and archived.
 //!
 //! This module is internal to the workspace, and is not covered by the compatibility promise.
 
@@ -13,15 +13,16 @@ use crate::identifier::Party;
 /// A node's report of which batches are proved and archived.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Coverage {
-    /// Whether the ledger tracks proof coverage. Before protocol 12 it does not, and all the sets are empty.
+    /// Whether the ledger tracks which batches have been proved. This is `false` before protocol 12, and the batch sets
+    /// in this report are then empty.
     pub is_tracked: bool,
     /// The batches that the required number of provers have proved.
     pub proved: BatchSet,
-    /// Unproved batches that were skipped or pruned. They hold back attestation and pruning.
+    /// The batches that were skipped or pruned without being proved. Attestation and pruning cannot advance past them.
     pub gaps: BatchSet,
     /// Unproved batches that the operator or the governors have acknowledged.
     pub acknowledged: BatchSet,
-    /// The batches that each key has proved, including keys that were removed.
+    /// The batches that each prover key has proved, including keys that have since been removed.
     pub proved_by: BTreeMap<Party, BatchSet>,
     /// The first batch whose evidence the nodes retain.
     pub earliest_evidence_batch: u64,
@@ -48,7 +49,7 @@ pub struct BatchSet(Vec<(u64, u64)>);
 impl BatchSet {
     /// Returns the batches that occur in at least `required` of the sets. A `required` of 0 is treated as 1.
     pub fn quorum<'a>(sets: impl IntoIterator<Item = &'a Self>, required: usize) -> Self {
-        // element `n` has the batches that were in more than `n` sets so far
+        // `levels[n]` contains the batches that occur in more than `n` of the sets processed so far.
         let mut levels = vec![Self::default(); required.max(1)];
         for set in sets {
             let mut carried = set.clone();
@@ -76,7 +77,7 @@ impl BatchSet {
         self.0.iter().map(|(first, last)| *first..=*last)
     }
 
-    /// Whether the set has no batch.
+    /// Whether the set contains no batches.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -88,19 +89,19 @@ impl BatchSet {
         self.0.iter().fold(0, |sum, (first, last)| sum.saturating_add(last.abs_diff(*first)).saturating_add(1))
     }
 
-    /// The lowest batch.
+    /// Returns the lowest batch number, or `None` if the set is empty.
     #[must_use]
     pub fn first(&self) -> Option<u64> {
         self.0.first().map(|(first, _)| *first)
     }
 
-    /// The highest batch.
+    /// Returns the highest batch number, or `None` if the set is empty.
     #[must_use]
     pub fn last(&self) -> Option<u64> {
         self.0.last().map(|(_, last)| *last)
     }
 
-    /// Whether the set has this batch.
+    /// Whether the set contains `batch`.
     #[must_use]
     pub fn contains(&self, batch: u64) -> bool {
         self.first_missing(batch) != batch
@@ -125,7 +126,7 @@ impl BatchSet {
         self.difference(&self.difference(other))
     }
 
-    /// The batches that are not in the other set.
+    /// Returns the batches that are in `self` but not in `other`.
     #[must_use]
     pub fn difference(&self, other: &Self) -> Self {
         let mut rest = Vec::new();
@@ -165,7 +166,7 @@ impl BorshDeserialize for BatchSet {
     }
 }
 
-/// Formats the set as "batch 7" or "batches 3-5, 9". Each range has the form that commands accept.
+/// Formats the set as "batch 7" or "batches 3-5, 9". Each range uses the same syntax as the command line.
 impl fmt::Display for BatchSet {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let range =

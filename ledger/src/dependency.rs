@@ -6,15 +6,12 @@
 //! transaction commits. The analysis therefore needs no state, and the loser of a double spend depends on the winner
 //! like any other successor.
 //!
-//! The accesses to each output are read in order. The analysis keeps the last change of the output (its creation or a
-//! consumption) and the references since then. Every access conflicts with that last change. A change also conflicts with
-//! each of those references, which are then dropped. So every access adds at most one conflict as the later side, and
-//! every reference at most one as the earlier side: there are fewer than twice as many conflicts as accesses. The
-//! conflicts that are left out follow from the others. (A thousand readers before one revocation make a thousand
-//! conflicts, and each further attempt to revoke adds only one.)
+//! For each output, the analysis tracks the last write (creation or consumption) and the reads (references) since then.
+//! Every access conflicts with the last write. A write also conflicts with the tracked reads, and then clears them.
+//! Transitive conflicts are omitted, so there are fewer than twice as many conflicts as accesses.
 //!
-//! Deliberately absent: commands, which choose their inputs when they are applied and so depend on everything before
-//! them; and atomic groups. Callers merge the effects of a group into one entry if the group has to stay together.
+//! The analysis does not cover commands, whose inputs are chosen only when they are applied, or atomic groups. To keep
+//! a group together, merge its effects into one entry.
 
 use std::hash::BuildHasher;
 
@@ -27,13 +24,13 @@ use crate::identifier::{OutputId, TransactionId, tagged_hash};
 /// How two transactions conflict over an output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ConflictKind {
-    /// The later transaction consumes or references an output that the earlier transaction creates, or references an
-    /// output that the earlier transaction consumes.
+    /// The later transaction uses an output that the earlier transaction created. This kind also covers referencing an
+    /// output that the earlier transaction consumed.
     ReadAfterWrite,
     /// Both transactions consume the output, and the first to commit wins.
     WriteAfterWrite,
-    /// The later transaction consumes an output that the earlier transaction references, or creates an output that the
-    /// earlier transaction tried to use.
+    /// The later transaction consumes an output that the earlier transaction referenced. This kind also covers creating
+    /// an output that the earlier transaction had already tried to use.
     WriteAfterRead,
 }
 
@@ -46,7 +43,7 @@ pub struct Conflict {
     pub later: usize,
     /// The kind of the conflict.
     pub kind: ConflictKind,
-    /// The identifier of the output, or of the terms.
+    /// The id of the output or terms over which the transactions conflict.
     pub output: OutputId,
 }
 
@@ -57,12 +54,13 @@ pub struct Dependencies {
     conflicts: Vec<Conflict>,
     /// The depth of each transaction in the dependency graph.
     levels: Vec<usize>,
-    /// For each transaction, the predecessor that determines its level, if any.
+    /// For each transaction, its predecessor on the longest dependency chain that leads to it, if any.
     critical_predecessors: Vec<Option<usize>>,
 }
 
 impl Dependencies {
-    /// Analyses a batch in log order, in time linear in the number of outputs that it names.
+    /// Builds the dependency graph of a batch that is given in log order. Takes time linear in the number of output
+    /// accesses.
     #[must_use]
     pub fn of(batch: &[(TransactionId, &Effects)]) -> Self {
         let transactions: Vec<TransactionId> = batch.iter().map(|(id, _)| *id).collect();
@@ -83,7 +81,8 @@ impl Dependencies {
         dependencies
     }
 
-    /// Computes the level of the next transaction from its conflicts, which are `self.conflicts[first_conflict..]`.
+    /// Computes the next transaction's depth in the dependency graph from its conflicts, which are
+    /// `self.conflicts[first_conflict..]`.
     fn assign_level(&mut self, first_conflict: usize) {
         let predecessors =
             self.conflicts.get(first_conflict..).unwrap_or_default().iter().map(|conflict| conflict.earlier);
@@ -100,7 +99,7 @@ impl Dependencies {
         self.levels.get(index).copied().unwrap_or_default()
     }
 
-    /// The transactions in their order.
+    /// Returns the ids of the batch's transactions, in log order.
     #[must_use]
     pub fn transactions(&self) -> &[TransactionId] {
         &self.transactions
@@ -140,12 +139,10 @@ impl Dependencies {
         levels
     }
 
-    /// Returns the transaction indices in execution order: by level, and by index within a level.
+    /// Returns the transaction indices in execution order: by level (depth in the dependency graph), and then by index.
     ///
-    /// This order has the same outcomes as the order of the log, even if the transactions of a level run at the same time.
-    /// An outcome depends on earlier accesses to the outputs that the transaction names. If one of two accesses to an
-    /// output is a change, a chain of edges links them, and edges only lead to higher levels. So conflicting transactions
-    /// keep their log order, and the same one wins.
+    /// This order produces the same outcomes as log order, even if the transactions of a level run in parallel. Of two
+    /// conflicting transactions, the later is always on a higher level, so their relative order is preserved.
     #[must_use]
     pub fn execution_order(&self) -> Vec<usize> {
         self.levels().into_iter().flatten().collect()
@@ -163,15 +160,17 @@ impl Dependencies {
         path
     }
 
-    /// The number of transactions in the largest level. More threads than that are of no use.
+    /// Returns the largest number of transactions at one depth of the dependency graph, which is the maximum useful
+    /// number of threads.
     #[must_use]
     pub fn width(&self) -> usize {
         self.levels().iter().map(Vec::len).max().unwrap_or(0)
     }
 }
 
-/// The kind of access to an output. Terms count as outputs, too: settling consumes them, because they settle only once, and
-/// proposing references them, because they must not have settled. A note is consumed by each transaction that has it.
+/// How a transaction accesses an output, terms or a note. Settling terms or committing a note is modelled as `Consume`,
+/// because each can happen only once. Proposing terms is modelled as `Reference`, because the terms must still be
+/// unsettled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum AccessKind {
     Reference,
@@ -188,8 +187,8 @@ fn accesses(effects: &Effects) -> impl Iterator<Item = (AccessKind, &[u8; 32])> 
     needed.chain(consumed).chain(settled).chain(noted).chain(created)
 }
 
-/// The latest accesses to each output. The hash table holds only indices into a list, because most outputs are accessed
-/// once, and a table with a few bytes per output stays in the CPU caches even for a large batch.
+/// A map from each output id to its latest reads and writes. The hash table stores only indices into `entries`, so that
+/// it fits in the CPU caches even for a large batch.
 struct AccessTable<'a> {
     id_hasher: IdHasherBuilder,
     indices: HashTable<usize>,
@@ -214,8 +213,7 @@ impl<'a> AccessTable<'a> {
     }
 }
 
-/// The latest write to an output and the reads since then, which are the accesses that the next access can directly
-/// depend on.
+/// The latest write to an output, and the reads since that write. The next access can depend directly only on these.
 #[derive(Debug, Default)]
 struct LastAccesses {
     last_change: Option<(usize, AccessKind)>,
@@ -225,7 +223,7 @@ struct LastAccesses {
 impl LastAccesses {
     fn record_access(&mut self, index: usize, access: AccessKind, output: OutputId, conflicts: &mut Vec<Conflict>) {
         let mut conflict = |earlier: usize, kind: ConflictKind| {
-            // a transaction does not depend on itself
+            // Skip self-conflicts, because a transaction does not depend on itself.
             if earlier != index {
                 conflicts.push(Conflict { earlier, later: index, kind, output });
             }
@@ -261,8 +259,8 @@ mod tests {
     use crate::transaction::Origin;
     use crate::{AssetType, Symbol};
 
-    /// One transaction per line; each word is an access to the output with that number: `r` references, `-` consumes,
-    /// `+` creates.
+    /// Builds a dependency graph from text with one transaction per line. `r1` references output 1, `-1` consumes it,
+    /// and `+1` creates it.
     fn analyse(batch: &str) -> Dependencies {
         let effects: Vec<Effects> =
             batch.lines().map(|line| line.trim()).filter(|line| !line.is_empty()).map(effects).collect();

@@ -1,5 +1,5 @@
-//! Signed descriptions: node signatures that identify the first description of an asset, and that anyone can verify
-//! offline.
+//! Offline proofs of an asset's description (its name and decimals). Nodes sign a statement that a given description
+//! was the first to be committed for the asset.
 //!
 //! A receipt is not sufficient for this. It does not rule out an earlier description, because a ledger accepts a second
 //! description once the first has been pruned. Receipts also become unavailable after pruning.
@@ -17,7 +17,8 @@ use crate::quantity::Sequence;
 use crate::signature::{SignatureClaim, SigningKey, message};
 use crate::transaction::{Body, Command, Intent};
 
-/// The first description of an asset that a ledger committed, which is the authoritative description.
+/// A statement that identifies the first description (name and decimals) that a ledger committed for an asset. Only the
+/// first description is authoritative.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 #[non_exhaustive]
 pub struct FirstDescription {
@@ -25,7 +26,7 @@ pub struct FirstDescription {
     pub cluster: ClusterId,
     /// The ledger's Raft group.
     pub group: u16,
-    /// The log position of the transaction that contains the description.
+    /// The log position of the transaction that contains the asset description.
     pub sequence: Sequence,
     /// The issuer's description of the asset.
     pub description: AssetDescription,
@@ -44,7 +45,7 @@ impl FirstDescription {
         HeadSignature { node: key.party(), signature: key.sign(&self.message()) }
     }
 
-    /// Whether `signed` is a valid signature of this statement by `signed.node`.
+    /// Whether `signed` contains a node's valid signature of this asset description statement.
     #[must_use]
     pub fn is_signed(&self, signed: &HeadSignature) -> bool {
         SignatureClaim { signer: signed.node, message: self.message(), signature: signed.signature }.holds()
@@ -55,13 +56,13 @@ impl FirstDescription {
     }
 }
 
-/// A first description and the signatures collected for it.
+/// An asset's authoritative description (name and decimals), with the node signatures that confirm it.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 #[non_exhaustive]
 pub struct SignedDescription {
-    /// The statement that the nodes signed.
+    /// The signed statement, which identifies the asset's first committed description.
     pub first: FirstDescription,
-    /// The signatures. At most one per node counts.
+    /// The nodes' signatures of the statement. Verification counts each node at most once.
     pub signatures: Vec<HeadSignature>,
 }
 
@@ -80,7 +81,7 @@ impl SignedDescription {
     }
 }
 
-/// The assets that a transaction pays, or names in terms.
+/// Returns the assets that appear in a transaction's outputs, payments or terms.
 #[must_use]
 pub fn assets_of(body: &Body) -> BTreeSet<AssetType> {
     match &body.intent {

@@ -11,8 +11,8 @@ use crate::outcome::OutcomeRecord;
 use crate::quantity::{LogTime, Sequence};
 use crate::transaction::{Body, Command, Intent, Movements, Origin, TermsAction, Unlock, output_id};
 
-/// The effects of a transaction that names its inputs. For a command, only the terms are known before it is applied: its
-/// inputs are chosen then, and its outputs depend on them.
+/// The outputs, terms and notes that a transaction reads or changes. For a command, only the terms and notes are filled
+/// in, because its inputs and outputs are determined when it is applied.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Effects {
     /// Consumed outputs with their origins, in input order.
@@ -21,21 +21,22 @@ pub struct Effects {
     pub referenced: Vec<(OutputId, Origin)>,
     /// Created outputs, in output order.
     pub created: Vec<(OutputId, Contract)>,
-    /// Allocations that are returned as expired: (index of the input, expiry), in input order. They need a log time at or
-    /// after the expiry.
+    /// The input index and expiry time of each allocation that is refunded as expired, in input order. The transaction
+    /// commits only if log time has reached each expiry.
     pub expirations: Vec<(u16, LogTime)>,
-    /// Allocations that settle: (index of the input, expiry), in input order. They need a log time before the expiry.
+    /// The input index and expiry time of each allocation that the transaction settles, in input order. The transaction
+    /// commits only if log time is before each expiry.
     pub settlements: Vec<(u16, LogTime)>,
-    /// Terms proposed, in ascending order.
+    /// The ids of the terms that the transaction proposes, in ascending order.
     pub proposed: Vec<TermsId>,
-    /// Terms settled, in ascending order.
+    /// The ids of the terms that the transaction settles, in ascending order.
     pub settled: Vec<TermsId>,
     /// The ids of the transaction's notes, in the order in which they appear.
     pub noted: Vec<NoteId>,
 }
 
 impl Effects {
-    /// The effects of `body`, whose identifier is `id`.
+    /// Computes the effects of the transaction with the given `id` and `body`.
     #[must_use]
     pub fn of(id: &TransactionId, body: &Body) -> Self {
         let noted = body.notes.iter().map(Note::id).collect();
@@ -67,14 +68,15 @@ impl Effects {
             created: created_outputs(id, &movements.outputs),
             expirations: expiries_for(Unlock::Expire),
             settlements: expiries_for(Unlock::Settle),
-            // every proposal locks an allocation to its terms
+            // Take the ids of the proposed terms from the new allocations, because every proposal creates at least one
+            // allocation.
             proposed: sorted_unique(movements.outputs.iter().filter_map(allocation_terms)),
             settled: settled_by_movements(movements),
             noted,
         }
     }
 
-    /// Every output that is consumed, then every output that is created.
+    /// Returns the ids of the consumed outputs, followed by the ids of the created outputs.
     pub fn changed(&self) -> impl Iterator<Item = &OutputId> {
         self.consumed.iter().map(|(id, _)| id).chain(self.created.iter().map(|(id, _)| id))
     }
@@ -111,7 +113,7 @@ fn settled_by_movements(movements: &Movements) -> Vec<TermsId> {
     let entries = || movements.terms.iter().filter(|entry| entry.action == TermsAction::Settle);
     let inputs = movements.inputs.iter().filter(|input| input.unlock == Unlock::Settle);
     let from_allocations = sorted_unique(inputs.filter_map(|input| allocation_terms(&input.contract)));
-    // terms are hashed only if the consumed allocations do not name all of them
+    // Avoid hashing the terms if the consumed allocations already supply all of their ids.
     if from_allocations.len() == entries().count() {
         from_allocations
     } else {
@@ -141,12 +143,12 @@ pub fn created_outputs(id: &TransactionId, contracts: &[Contract]) -> Vec<(Outpu
     contracts.iter().enumerate().map(with_id).collect()
 }
 
-/// Converts an index, which the limits keep below 2^16.
+/// Converts an index to `u16`, saturating on overflow. The protocol limits keep valid indices below 2^16.
 pub(crate) fn index_to_u16(position: usize) -> u16 {
     u16::try_from(position).unwrap_or(u16::MAX)
 }
 
-/// A committed transaction that returned funds which were locked to terms, without settling them.
+/// The refund of an allocation: a committed transaction returned the locked funds without settling their terms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Refund {
     /// The transaction that refunded the allocation.
@@ -168,7 +170,8 @@ pub enum RefundReason {
     Expired,
 }
 
-/// The refunds of an ordered transaction, with their terms.
+/// Returns the allocation refunds that a sequenced transaction made, each with the id of its terms. A rejected
+/// transaction makes none.
 pub fn refunds(record: &OutcomeRecord, intent: &Intent) -> impl Iterator<Item = (TermsId, Refund)> {
     let inputs = match intent {
         Intent::Movements(movements) if record.outcome.is_committed() => movements.inputs.as_slice(),

@@ -30,18 +30,18 @@ pub struct LogEntry {
 /// The content of a log entry.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum LogPayload {
-    /// Transactions, with certificates.
+    /// A bundle of transactions with its validator certificates.
     Bundle(CertifiedBundle),
     /// A change of the replicated configuration.
     Configure(ConfigurationChange),
-    /// A prover's attestation, as bytes (crate `checker`). It is stored and has no other effect.
+    /// A prover's attestation, encoded by the `checker` crate. It is stored and has no other effect.
     Attest(Vec<u8>),
 }
 
 /// A bundle and its validators' certificates. Nothing is verified yet: every node checks the certificates itself, once.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct CertifiedBundle {
-    /// The bundle's bytes ([`crate::bundle`]). Packed from protocol version 3 on, if that makes them shorter.
+    /// The encoded bundle ([`crate::bundle`]). From protocol version 3 on, it is compressed if that makes it smaller.
     #[borsh(deserialize_with = "crate::identifier::read_bytes")]
     pub bundle: Vec<u8>,
     /// The validators' verdicts about this bundle.
@@ -73,7 +73,7 @@ pub enum ConfigurationChange {
     RemoveProvers(Vec<Party>),
     /// Sets how many provers have to prove a batch before it counts as attested.
     RequireProvers(u16),
-    /// Activates the next protocol version. Exists from version 2 on.
+    /// Activates the next protocol version. This change is available from protocol version 2 on.
     RaiseProtocol(Protocol),
 }
 
@@ -103,13 +103,13 @@ impl ProverSet {
 pub struct Configuration {
     /// The validator set, whose epoch is also the epoch of the whole configuration.
     pub validators: ValidatorSet,
-    /// The keys that sign heads, by node.
+    /// Each node's public key for signing heads, by node id.
     pub nodes: BTreeMap<u64, Party>,
     /// The history retention period in milliseconds of log time, or `None` to retain all history.
     pub keep_history_ms: Option<u64>,
-    /// The provers whose attestations count.
+    /// The provers whose attestations are accepted, and the number that must agree.
     pub provers: ProverSet,
-    /// The active protocol version. Not part of the encoding, which has to stay that of the first version.
+    /// The active protocol version. It is not serialised, so that the encoding stays compatible with protocol 1.
     #[borsh(skip)]
     pub protocol: Protocol,
 }
@@ -128,9 +128,9 @@ impl Configuration {
         }
     }
 
-    /// The configuration after a change; `None` if the change has no effect or is not allowed. A node's key never changes. No
-    /// change may leave fewer validators than a bundle needs certificates, or fewer provers than have to agree. The protocol
-    /// version is raised by exactly one.
+    /// Returns the configuration after applying `change`, or `None` if the change has no effect or is invalid. A change
+    /// must not replace a node's key, leave too few validators or provers for a quorum, or skip or lower the protocol
+    /// version.
     #[must_use]
     pub fn after(&self, change: &ConfigurationChange) -> Option<Self> {
         let mut next = self.clone();
@@ -141,7 +141,8 @@ impl Configuration {
             }
             ConfigurationChange::RequireCertificates(required) => next.validators.required = *required,
             ConfigurationChange::RegisterNode { node, key } => {
-                // registering a known node again could bring back a key that was removed from the validators
+                // Refuse to register a node twice, because that could restore a key that was removed from the validator
+                // set.
                 if next.nodes.insert(*node, *key).is_some() {
                     return None;
                 }

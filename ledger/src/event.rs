@@ -23,15 +23,15 @@ pub enum EventKind {
     Paid,
     /// An issuer created new supply and paid it to a party.
     Issued,
-    /// Funds were locked to terms.
+    /// Terms were proposed, and funds were locked in allocations for them.
     Proposed,
-    /// Terms settled.
+    /// The terms settled, so all of their legs were paid.
     Settled,
-    /// A party rejected terms, which returned their funds.
+    /// A party rejected the terms, and their allocations were refunded.
     Rejected,
-    /// A payer took its funds back.
+    /// A payer withdrew its allocation, and the locked funds were refunded.
     Withdrawn,
-    /// Funds returned after their expiry.
+    /// An allocation was refunded after it had expired.
     Expired,
 }
 
@@ -66,22 +66,22 @@ pub struct SettlementEvent {
     pub number: u16,
     /// The kind of event.
     pub kind: EventKind,
-    /// The terms; `None` for a payment.
+    /// The id of the terms that the event concerns, or `None` for a payment.
     pub terms: Option<TermsId>,
     /// The payment, or the legs of the terms. Empty for a withdrawal or expiry, whose transaction does not include the
     /// terms.
     pub legs: Vec<Leg>,
-    /// The nonce of the terms, if the legs are known.
+    /// The nonce of the event's terms. It is meaningful only if the event has terms and `legs` is not empty.
     pub nonce: u64,
     /// The allocations that were locked or returned.
     pub allocations: Vec<(Origin, Allocation)>,
-    /// The references that this transaction gave to the payment or the terms.
+    /// The references that the transaction attached to the payment or terms, each with the party that owns it.
     pub references: Vec<(Party, SettlementReference)>,
 }
 
 impl SettlementEvent {
-    /// The events of a transaction if it commits at `sequence`: its terms in their order, its payments in the order of their
-    /// notes, then its refunds.
+    /// Returns the events that a transaction produces if it commits at log position `sequence`. Events for its terms
+    /// come first, then payments in note order, then refunds.
     #[must_use]
     pub fn of(transaction: TransactionId, sequence: Sequence, body: &Body) -> Vec<Self> {
         let blank = |kind| Self::blank(transaction, sequence, kind);
@@ -154,7 +154,7 @@ impl SettlementEvent {
         leg_parties.chain(self.allocations.iter().map(|(_, locked)| locked.payer))
     }
 
-    /// Whether the event has this reference of this party.
+    /// Whether `party` attached `reference` to this event.
     #[must_use]
     pub fn has_reference(&self, party: &Party, reference: &SettlementReference) -> bool {
         self.references.iter().any(|(author, given)| author == party && given == reference)
@@ -162,7 +162,8 @@ impl SettlementEvent {
 }
 
 impl OutcomeRecord {
-    /// The events of this record's transaction. There are none if it was rejected, or if `transaction` is another one.
+    /// Returns the settlement events of this record's transaction. The list is empty if the transaction was rejected,
+    /// or if `transaction` does not match the record.
     #[must_use]
     pub fn events(&self, transaction: &ReceivedTransaction) -> Vec<SettlementEvent> {
         if !self.outcome.is_committed() || transaction.id() != self.transaction {

@@ -1,4 +1,5 @@
-//! Governors: m of n keys whose signatures every change of a ledger's settings needs, from protocol 8 on.
+//! Ledger governance. From protocol 8 on, a ledger can require m of n governor keys to sign every change to its
+//! settings.
 //!
 //! A change contains all settings before and after it. A governor can therefore review it offline, and a client that
 //! trusts the governors can learn the node and prover keys from it. A change is bound to one epoch of one incarnation,
@@ -26,7 +27,7 @@ pub struct GovernanceStatus {
     pub settings: GovernedSettings,
     /// The cluster's incarnation id, or all zeros if it has not been assigned yet.
     pub incarnation: [u8; 16],
-    /// The number of signed changes that have taken effect.
+    /// The number of governor-signed settings changes that have taken effect.
     pub changes: u64,
     /// The point to which the ledger was restored, while the restore awaits the governors' approval.
     pub restored: Option<RestorePoint>,

@@ -14,7 +14,7 @@ pub struct Head {
     pub cluster: ClusterId,
     /// The ledger's Raft group.
     pub group: u16,
-    /// The batch's number, from 1; 0 before the first.
+    /// The number of the latest batch. Batches are numbered from 1, so 0 means an empty ledger.
     pub batch: u64,
     /// The number of transactions sequenced so far, which is the size of the log.
     pub size: Sequence,
@@ -60,7 +60,7 @@ pub struct HeadSignature {
 pub struct SignedHead {
     /// The head that the signatures cover.
     pub head: Head,
-    /// The signatures. At most one per node counts.
+    /// The nodes' signatures of the head. Verification counts each node at most once.
     pub signatures: Vec<HeadSignature>,
 }
 

@@ -15,20 +15,20 @@ use crate::quantity::{LogTime, Sequence};
 const MARKS_PER_PERIOD: u64 = 32;
 /// The maximum number of pending pruning boundaries, which matters if the retention period changes repeatedly.
 const MARKS_MAX: usize = 256;
-/// A gap between two marks counts as a clock jump if it exceeds both this many milliseconds and twice the normal
-/// interval between marks.
+/// The minimum interval between two pruning boundaries that can count as a clock jump, in milliseconds. To count, the
+/// interval must also exceed twice the boundaries' normal spacing.
 const CLOCK_JUMP_MS_MIN: u64 = 3_600_000;
 
 /// A pruning boundary: a point between two batches at which the retained history can begin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Mark {
-    /// The first batch after the boundary.
+    /// The first batch after the pruning boundary.
     pub batch: u64,
-    /// The log position of the first transaction after the boundary.
+    /// The log position of the first transaction after the pruning boundary.
     pub sequence: Sequence,
-    /// The log time of the first batch after the boundary. No earlier batch has a later time.
+    /// The log time of the first batch after the pruning boundary. No earlier batch has a later time.
     pub log_time: LogTime,
-    /// The log time by which all transactions before the boundary have expired.
+    /// The log time by which all transactions before the pruning boundary have expired.
     pub expired_by: LogTime,
 }
 
@@ -72,15 +72,17 @@ impl KeptHistory {
         self.beginning != Mark::BEGINNING && valid_until <= self.beginning.expired_by
     }
 
-    /// Records a batch, given as its number, first log position and log time, whose transactions all expire by
-    /// `expired_by`. Prunes batches that have expired and are older than `keep_ms`. `None` disables pruning.
+    /// Records a batch, then prunes the expired batches that are older than `keep_ms` (`None` disables pruning).
+    /// `batch` is `(number, first log position, log time)`, and `expired_by` is the latest expiry of its transactions.
     pub fn advance(&mut self, batch: (u64, Sequence, LogTime), expired_by: LogTime, keep_ms: Option<u64>) {
         self.advance_under(Protocol::FIRST, batch, expired_by, keep_ms);
     }
 
-    /// Like [`Self::advance`], under the rules of `protocol`. From [`Protocol::LEAPS_PRUNE_NOTHING`] on, the latest
-    /// jump in log time does not age the history, because a wrong clock may have caused it. Each earlier jump counts as
-    /// one interval between marks, so that a rarely used ledger is still pruned.
+    /// Records a batch and prunes the history like [`Self::advance`], but under the rules of `protocol`.
+    ///
+    /// From [`Protocol::LEAPS_PRUNE_NOTHING`] on, the latest jump in log time is excluded from the age of the history,
+    /// because a wrong clock may have caused it. Each earlier jump adds only 1/32 of the retention period, which still
+    /// lets a rarely used ledger be pruned.
     pub fn advance_under(
         &mut self,
         protocol: Protocol,
@@ -108,8 +110,8 @@ impl KeptHistory {
         }
     }
 
-    /// Returns the milliseconds since the first mark that are attributed to clock jumps and do not count towards
-    /// retention.
+    /// Returns the total log time attributed to clock jumps, in milliseconds. This time is excluded when deciding
+    /// whether history is old enough to prune.
     fn clock_jumps_ms(&self, protocol: Protocol, keep_ms: u64) -> u64 {
         if protocol < Protocol::LEAPS_PRUNE_NOTHING {
             return 0;
@@ -133,7 +135,7 @@ mod tests {
         LogTime::from_unix_millis(batch * 100)
     }
 
-    /// Adds one batch per 100 ms of log time.
+    /// Records `batch` in `history`, with batches spaced 100 ms apart in log time.
     fn advance(history: &mut KeptHistory, batch: u64, keep_ms: Option<u64>, validity_ms: u64) {
         let expired_by = time(batch).plus_millis(validity_ms);
         history.advance((batch, Sequence::new(batch * 10), time(batch)), expired_by, keep_ms);
@@ -149,7 +151,7 @@ mod tests {
                 history.beginning() == Mark::BEGINNING || retained_ms >= retention_ms,
                 "{batch}: {retained_ms} ms are retained"
             );
-            // Allow one interval between marks (1/32 of the period), plus three batches.
+            // Allow pruning to lag by its step size (1/32 of the retention period) plus three batches.
             let retention_ms = retention_ms.max(VALIDITY_MS);
             assert!(
                 retained_ms <= retention_ms.saturating_add(retention_ms / MARKS_PER_PERIOD).saturating_add(300),
@@ -201,8 +203,8 @@ mod tests {
     fn every_pruned_transaction_has_expired() {
         let history = history_after(1..=2_000, Some(2_000));
         let beginning = history.beginning();
-        // The last pruned transaction was sequenced one batch before the retained history, and had the longest
-        // validity.
+        // Compute the latest possible expiry of a pruned transaction: the last pruned batch's log time plus the maximum
+        // validity period.
         let latest = time(beginning.batch - 1).plus_millis(VALIDITY_MS);
         assert!(history.may_have_forgotten(latest));
         assert!(latest <= time(2_000));

@@ -3,7 +3,7 @@
 //! therefore has a seed that depends on its own keys, such as the bundle's digest or the transaction's id, which the
 //! sender cannot know until the keys are chosen.
 //!
-//! Nothing iterates over these maps.
+//! These maps are never iterated, so their order cannot affect any result.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hasher};
@@ -18,7 +18,8 @@ pub(crate) struct IdHasherBuilder {
 }
 
 impl IdHasherBuilder {
-    /// Takes the seed from 32 bytes that depend on all keys of the map.
+    /// Creates a hasher builder seeded from `entropy`, which must depend on all keys of the map to prevent hash
+    /// flooding.
     pub(crate) fn new(entropy: &[u8; 32]) -> Self {
         Self { seed: leading_words(entropy).unwrap_or_default() }
     }
@@ -37,7 +38,8 @@ impl BuildHasher for IdHasherBuilder {
     }
 }
 
-/// XORs the identifier's first two words with the seed, multiplies them, and XORs the halves of the product.
+/// A fast hasher for 32-byte ids. It XORs the id's first two 64-bit words with the hash seed, multiplies them, and XORs
+/// the halves of the product.
 #[derive(Debug)]
 pub(crate) struct IdHasher {
     seed: [u64; 2],

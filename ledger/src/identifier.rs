@@ -39,7 +39,7 @@ macro_rules! identifier {
                 Self(bytes)
             }
 
-            /// The 32 bytes.
+            /// Returns the identifier's raw bytes.
             #[must_use]
             pub const fn as_bytes(&self) -> &[u8; 32] {
                 &self.0
@@ -82,7 +82,7 @@ pub(crate) fn parse_hex_id(text: &str) -> Result<[u8; 32], IdentifierSyntax> {
 }
 
 identifier!(
-    /// A party's permanent id: the Ed25519 public key with which it was founded (the 32 bytes of RFC 8032).
+    /// A party's permanent id, which is its first Ed25519 public key (32 bytes, encoded as in RFC 8032).
     Party
 );
 identifier!(
@@ -94,15 +94,15 @@ identifier!(
     OutputId
 );
 identifier!(
-    /// BLAKE3 of settlement terms.
+    /// The id of a set of settlement terms, which is their BLAKE3 hash.
     TermsId
 );
 identifier!(
-    /// BLAKE3 of a party and its reference, or of a described asset.
+    /// A note's id: the BLAKE3 hash of the party and its reference, or of the asset that the note describes.
     NoteId
 );
 identifier!(
-    /// Identifies one ledger for ever. Every transaction contains it, so none can be replayed on another ledger.
+    /// A ledger's permanent id. Every transaction contains this id, so it cannot be replayed on another ledger.
     ClusterId
 );
 identifier!(
@@ -148,7 +148,8 @@ pub fn tagged_hash(domain: &[u8; DOMAIN_BYTES], parts: &[&[u8]]) -> [u8; 32] {
     *hasher.finalize().as_bytes()
 }
 
-/// Longest message that [`tagged_hash_of`] builds on the stack, in bytes. The message of every output fits.
+/// The size of the stack buffer in which [`tagged_hash_of`] assembles its input, in bytes. It is large enough to hash
+/// any output without allocating.
 const STACK_BUFFER_BYTES: usize = 320;
 
 /// BLAKE3 over a domain tag, the parts, and a value's canonical encoding.
@@ -178,7 +179,8 @@ pub fn canonical_bytes<T: BorshSerialize>(value: &T) -> Vec<u8> {
     bytes
 }
 
-/// An empty buffer that holds exactly the value's encoding. Counting the bytes first costs less than growing the buffer.
+/// Returns an empty buffer with exactly the capacity needed to encode `value`. Measuring the encoding first is cheaper
+/// than growing the buffer.
 pub(crate) fn buffer_for<T: BorshSerialize>(value: &T) -> Vec<u8> {
     Vec::with_capacity(borsh::object_length(value).unwrap_or_default())
 }
@@ -192,7 +194,7 @@ pub fn append_canonical_bytes<T: BorshSerialize>(bytes: &mut Vec<u8>, value: &T)
     value.serialize(bytes).expect("encoding into memory cannot fail: every length fits in 32 bits");
 }
 
-/// Reads a long list of bytes, in the usual encoding of lists, without zeroing the memory first.
+/// Deserialises a Borsh-encoded `Vec<u8>` without first zeroing its buffer, which is faster for large vectors.
 pub(crate) fn read_bytes<R: Read>(reader: &mut R) -> io::Result<Vec<u8>> {
     const CAPACITY_MAX: u32 = 1 << 20;
     let length = u32::deserialize_reader(reader)?;
@@ -204,7 +206,7 @@ pub(crate) fn read_bytes<R: Read>(reader: &mut R) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Reads a long list. Reserves memory for all of it at once, but for no more than 256 items.
+/// Deserialises a Borsh-encoded `Vec<T>`, preallocating space for up to 256 items.
 pub(crate) fn read_list<T: BorshDeserialize, R: Read>(reader: &mut R) -> io::Result<Vec<T>> {
     const CAPACITY_MAX: u32 = 256;
     let length = u32::deserialize_reader(reader)?;

@@ -1,7 +1,7 @@
 //! The protocol's limits, which keep any transaction, bundle or client from exhausting a replica.
 
-/// The limits on transactions and bundles. A transaction that exceeds one is rejected with a reason that names it. They
-/// are constants of the protocol version: a replica with other limits would compute other outcomes.
+/// The size and count limits on transactions and bundles. A transaction that exceeds a limit is rejected. The limits
+/// are fixed by the protocol version, because replicas with different limits would compute different outcomes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
     /// The maximum size of an encoded transaction, in bytes.
@@ -33,8 +33,8 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// The limits of protocol version 1. A settlement adds about 1 KiB to a transaction, so the byte limit allows some
-    /// 250 of them. A bundle of 4 MiB stays far below the largest Raft message.
+    /// The limits of protocol version 1. A settlement takes about 1 KiB, so about 250 settlements fit in one
+    /// transaction. The 4 MiB bundle limit is far below the maximum Raft message size.
     pub const V1: Self = Self {
         transaction_bytes_max: 256 * 1024,
         signers_max: 512,

@@ -32,16 +32,18 @@ pub use tile::{TILE_BYTES, TILE_HASHES, TILE_HEIGHT, TileId, TileSource};
 
 use crate::Hash;
 
-/// The most leaves that a log can hold: seven levels of tiles. At a million leaves per second this takes 2,283 years.
+/// The maximum number of leaves in a Merkle log. At a million leaves per second, reaching it takes 2,283 years. A log
+/// of this size has seven levels of tiles.
 pub const LEAVES_MAX: u64 = (1 << 56) - 1;
 
 /// Length of a hash, in bytes.
 const HASH_BYTES: usize = 32;
 
-// RFC 6962, 2.1: the prefixes keep leaves and inner nodes from being taken for each other.
+// Domain separation prefixes, which prevent a leaf hash from being mistaken for an inner node's hash (RFC 6962, section
+// 2.1).
 const LEAF_PREFIX: u8 = 0x00;
 const NODE_PREFIX: u8 = 0x01;
-/// Leaves shorter than this, in bytes, are assembled on the stack. Nearly all outcomes are.
+/// The size of the stack buffer that is used to hash short leaves, in bytes. Nearly all outcome records fit.
 const LEAF_STACK_BYTES: usize = 256;
 
 /// The hash of a leaf with this content. It does not depend on the tree, so leaves can be hashed in parallel.
@@ -49,7 +51,7 @@ const LEAF_STACK_BYTES: usize = 256;
 pub fn leaf_hash(bytes: &[u8]) -> Hash {
     let mut message = [LEAF_PREFIX; LEAF_STACK_BYTES];
     if let Some(message) = message.get_mut(..=bytes.len()) {
-        // hashing a short message in one piece takes half the time
+        // Copy a short leaf after its prefix and hash both in one call, which is twice as fast as incremental hashing.
         message.split_at_mut(1).1.copy_from_slice(bytes);
         return Hash::from_bytes(*blake3::hash(message).as_bytes());
     }
@@ -75,6 +77,6 @@ pub fn empty_root() -> Hash {
     Hash::from_bytes(*blake3::hash(&[]).as_bytes())
 }
 
-/// The name of [`MerkleFrontier`] in release 0.1.0.
+/// An alias of [`MerkleFrontier`], for compatibility with release 0.1.0.
 #[deprecated = "use `MerkleFrontier`"]
 pub type Frontier = MerkleFrontier;

@@ -1,9 +1,9 @@
-//! Notes: statements that a transaction carries beside its intent, from protocol version 5 on.
+//! Notes: metadata that a transaction can carry from protocol version 5 on.
 //!
 //! A note transfers no value. It either attaches a party's reference to a payment or terms, or describes an asset.
 //!
-//! Invariant: no two committed notes that the ledger retains ([`crate::memory`]) have the same [`NoteId`]. A party's
-//! reference therefore identifies one settlement, no matter how often or by whom it is submitted.
+//! Invariant: no two committed notes that the ledger retains ([`crate::reference_retention`]) have the same [`NoteId`].
+//! A party's reference therefore identifies one settlement, no matter how often or by whom it is submitted.
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -14,7 +14,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use crate::asset::AssetType;
 use crate::identifier::{NoteId, Party, TermsId, tagged_hash_of};
 
-/// Longest reference, in bytes: as long as the remittance information of ISO 20022.
+/// The maximum length of a reference in bytes, which matches the remittance information field of ISO 20022.
 pub const REFERENCE_BYTES_MAX: usize = 140;
 /// Longest name of an asset, in bytes.
 pub const ASSET_NAME_BYTES_MAX: usize = 64;
@@ -29,7 +29,7 @@ const _: () = assert!(REFERENCE_BYTES_MAX <= 255 && ASSET_NAME_BYTES_MAX <= 255,
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ShortText<const BYTES_MAX: usize>(Box<str>);
 
-/// A party's own name for a settlement, such as the number of a trade. Letter case matters.
+/// A party's own case-sensitive identifier for a settlement, such as a trade number.
 pub type SettlementReference = ShortText<REFERENCE_BYTES_MAX>;
 /// The human-readable name of an asset.
 pub type AssetName = ShortText<ASSET_NAME_BYTES_MAX>;
@@ -119,7 +119,8 @@ pub enum ReferenceTarget {
     /// A payment by the party, identified by the index of the position that it creates. For a transfer command, the
     /// index is always 0.
     Payment(u16),
-    /// The terms with this index, which the transaction proposes or settles. A settle command has only terms 0.
+    /// Terms that the transaction proposes or settles, identified by their index in the transaction. For a settle
+    /// command, the index is always 0.
     Terms(u16),
 }
 
@@ -134,7 +135,7 @@ pub struct AssetDescription {
     pub decimals: u8,
 }
 
-/// A statement that a transaction carries.
+/// Metadata attached to a transaction: a party's reference, or an asset's name and decimals.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub enum Note {
     /// Attaches a party's reference to a payment or terms.
@@ -147,7 +148,7 @@ pub enum Note {
         /// The payment or terms to which the reference is attached.
         target: ReferenceTarget,
     },
-    /// An issuer describes its asset.
+    /// Declares an asset's name and decimals on behalf of its issuer.
     Description(AssetDescription),
 }
 
@@ -163,7 +164,7 @@ impl Note {
         }
     }
 
-    /// The party that has to sign the note.
+    /// Returns the party that must sign a transaction with this note: the reference's owner, or the asset's issuer.
     #[must_use]
     pub const fn author(&self) -> Party {
         match self {
@@ -174,14 +175,15 @@ impl Note {
 }
 
 impl NoteId {
-    /// The identifier of every note with this reference of this party.
+    /// Returns the note id for `party`'s `reference`. The id does not depend on the payment or terms that the reference
+    /// is attached to.
     #[must_use]
     pub fn of_reference(party: &Party, reference: &SettlementReference) -> Self {
         Self::from_bytes(tagged_hash_of(b"seriatim ref....", &[party.as_bytes()], reference))
     }
 
-    /// Returns the note's key in the index that notes share with settled terms. Domain separation prevents the two
-    /// kinds of key from colliding.
+    /// Returns the key under which the note is stored for duplicate detection. Notes and settled terms share one index,
+    /// and domain separation prevents their keys from colliding.
     #[must_use]
     pub const fn index_key(&self) -> TermsId {
         TermsId::from_bytes(*self.as_bytes())

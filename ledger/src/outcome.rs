@@ -12,10 +12,10 @@ use crate::rejection::Rejection;
 pub enum RecordedOutcome {
     /// The transaction took effect.
     Committed {
-        /// The outputs that a command consumed; empty for a transaction that names its inputs.
+        /// The inputs that the ledger selected for a command. Empty for a transaction that lists its inputs explicitly.
         chosen: Vec<OutputId>,
     },
-    /// The transaction had no effect, and never will have any.
+    /// The transaction was permanently rejected, and had no effect.
     Rejected(Rejection),
 }
 
@@ -50,6 +50,7 @@ impl OutcomeRecord {
     }
 }
 
-// The name in release 0.1.0. Not a deprecated type alias, because variants cannot be imported through one.
+// Re-export `RecordedOutcome` under its name from release 0.1.0. A deprecated type alias would not work, because enum
+// variants cannot be imported through an alias.
 #[doc(hidden)]
 pub use RecordedOutcome as Outcome;

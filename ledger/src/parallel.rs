@@ -18,14 +18,14 @@ impl Parallel for Serial {
     }
 }
 
-/// The number of items per job. Decoding and hashing one transaction takes a few microseconds and dispatching a job
-/// takes about one, so the dispatch overhead is small.
+/// The number of items that each parallel job processes. Batching amortises the cost of dispatching a job (about 1 µs)
+/// over items that take a few microseconds each.
 const ITEMS_PER_JOB: usize = 16;
 
-/// The results of `job` for each item, in the order of the items, whatever order the jobs ran in.
+/// Applies `job` to each item in parallel, and returns the results in item order.
 ///
 /// # Panics
-/// If `parallel` breaks its contract and leaves a job out.
+/// Panics if `parallel` violates its contract by skipping a job.
 pub fn map<T, R>(parallel: &dyn Parallel, items: &[T], job: impl Fn(&T) -> R + Sync) -> Vec<R>
 where
     T: Sync,

@@ -12,7 +12,8 @@ use crate::identifier::{IdentifierSyntax, Party, parse_hex_id};
 const PREFIX: Hrp = Hrp::parse_unchecked("party");
 
 impl Party {
-    /// The party as an address (BIP 350), whose checksum reveals up to four wrong characters. Accepted wherever a party is read.
+    /// Formats the party id as a Bech32m address (BIP 350), whose checksum detects up to four wrong characters. An
+    /// address is accepted wherever a party id is parsed.
     #[must_use]
     #[expect(clippy::missing_panics_doc, reason = "it is short enough")]
     pub fn address(&self) -> String {
@@ -42,8 +43,8 @@ impl FromStr for Party {
     }
 }
 
-/// Whether the bytes are a valid Ed25519 public key that is not of small order. About half of all 32-byte values are
-/// not keys, and payments to them would be lost. Anyone can sign for a small-order key, such as 0.
+/// Whether the bytes are a valid Ed25519 public key that is not of small order. Funds paid to an invalid key (about
+/// half of all 32-byte values) would be lost, and anyone can sign for a small-order key.
 pub(crate) fn is_usable_key(bytes: [u8; 32]) -> bool {
     CompressedEdwardsY(bytes).decompress().is_some_and(|key| !key.is_small_order())
 }

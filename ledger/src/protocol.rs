@@ -33,20 +33,21 @@ impl Protocol {
     pub const FIRST: Self = Self(1);
     /// The newest version that this binary supports.
     pub const NEWEST: Self = Self(12);
-    /// From this version on, bundles are packed ([`crate::bundle::pack`]).
+    /// From this version on, bundles are compressed ([`crate::bundle::pack`]).
     pub const PACKED: Self = Self(3);
     /// From this version on, terms that have settled can neither settle nor be proposed again
     /// ([`crate::Rejection::TermsSettled`]).
     pub const TERMS_SETTLE_ONCE: Self = Self(4);
-    /// From this version on, transactions may carry notes ([`crate::note`]). Under earlier versions, a transaction with
-    /// notes is not sequenced.
+    /// From this version on, transactions may carry notes (references and asset descriptions). Under earlier versions,
+    /// a transaction with notes is not sequenced.
     pub const NOTES: Self = Self(5);
-    /// From this version on, the cluster has an incarnation, and keeps a registry of its members' starts.
+    /// From this version on, the cluster has an incarnation id, and records each time that a member starts.
     pub const REGISTRY: Self = Self(6);
     /// From this version on, a jump in log time does not cause history to be pruned
     /// ([`crate::history::KeptHistory::advance_under`]).
     pub const LEAPS_PRUNE_NOTHING: Self = Self(6);
-    /// From this version on, notes and settled terms are retained after their batches are pruned ([`crate::memory`]).
+    /// From this version on, notes and settled terms are retained after their batches are pruned
+    /// ([`crate::reference_retention`]).
     pub const REFERENCES: Self = Self(7);
     /// From this version on, a ledger can have governors ([`crate::governance`]).
     pub const GOVERNORS: Self = Self(8);
@@ -56,7 +57,8 @@ impl Protocol {
     pub const PRUNING_WAITS: Self = Self(10);
     /// From this version on, parties can have signing policies ([`crate::policy`]).
     pub const POLICIES: Self = Self(11);
-    /// From this version on, proofs are counted per batch, and pruning can wait for the archive.
+    /// From this version on, the ledger tracks exactly which batches have been proved, and pruning can wait for the
+    /// archive.
     pub const COVERAGE: Self = Self(12);
 
     /// The version with this number; `None` for 0.
@@ -71,7 +73,7 @@ impl Protocol {
         self.0
     }
 
-    /// The following version, the only one to which this one can be raised.
+    /// Returns the next protocol version. The protocol can be raised by only one version at a time.
     #[must_use]
     pub const fn next(self) -> Option<Self> {
         match self.0.checked_add(1) {

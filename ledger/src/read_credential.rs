@@ -15,7 +15,8 @@ use crate::identifier::{ClusterId, Party, canonical_bytes, tagged_hash};
 use crate::quantity::LogTime;
 use crate::signature::{Signature, SignatureClaim, SigningKey, message};
 
-/// The maximum validity of a read credential, in milliseconds. A party with an external signer must sign once a day.
+/// The maximum validity period of a read credential (one day), in milliseconds. A party must therefore sign a new
+/// credential at least daily.
 pub const VALIDITY_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
 /// How far a signer's clock may be ahead of the node's, in milliseconds.
 const CLOCK_SKEW_MS_MAX: u64 = 5 * 60 * 1_000;

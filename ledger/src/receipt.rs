@@ -7,10 +7,10 @@ use crate::identifier::{ClusterId, Hash, Party};
 use crate::merkle::verify_inclusion;
 use crate::outcome::OutcomeRecord;
 
-/// An outcome, its inclusion proof, and the signed head to which the proof leads.
+/// Proof of a transaction's outcome: the outcome record, its Merkle inclusion proof and a signed head.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub struct Receipt {
-    /// The leaf whose inclusion the receipt proves.
+    /// The outcome record whose inclusion in the Merkle log the receipt proves.
     pub record: OutcomeRecord,
     /// Sibling hashes from the leaf to the root (RFC 6962, section 2.1.1).
     pub inclusion: Vec<Hash>,
@@ -49,7 +49,7 @@ impl Receipt {
     /// signed the head.
     ///
     /// # Errors
-    /// If the receipt does not prove its outcome.
+    /// Fails if the receipt is from another ledger, has too few trusted signatures, or has an invalid inclusion proof.
     pub fn verify(&self, cluster: &ClusterId, nodes: &[Party], required: usize) -> Result<(), ReceiptFault> {
         let head = &self.head.head;
         if head.cluster != *cluster {

@@ -1,8 +1,8 @@
 //! Retention of the items that can be committed only once: references, asset descriptions and settled terms.
 //!
-//! Before [`Protocol::REFERENCES`], these items are pruned together with the history. After its activation, they are
-//! retained from the point where the history then began, indefinitely unless a retention period is set. As with the
-//! history, pruning depends only on the log, so all replicas respond identically.
+//! Before [`Protocol::REFERENCES`], these items are pruned together with the history. Once that version is active, the
+//! items that have not been pruned yet are retained indefinitely, or for the configured reference retention period.
+//! Pruning depends only on the log, so all replicas respond identically.
 //!
 //! Invariant: the start of the retained references never moves backwards, and is never later than the start of the
 //! retained history.
@@ -22,13 +22,14 @@ pub struct ReferenceMemory {
     made_after_batch: u64,
     keep_ms: Option<u64>,
     beginning: Mark,
-    /// Tracks where the retained references would begin if only their own retention period applied.
+    /// Tracks how far the reference retention period alone would allow pruning. Actual pruning is also limited by the
+    /// start of the retained history.
     period_window: KeptHistory,
 }
 
 impl ReferenceMemory {
-    /// Starts reference retention after `batch`, indefinitely retaining the references still in `history` and all later
-    /// references.
+    /// Creates the initial reference retention state, which takes effect after `batch`. The references that are still
+    /// in `history`, and all later ones, are retained indefinitely.
     #[must_use]
     pub fn of(history: &KeptHistory, batch: u64) -> Self {
         Self {
@@ -91,7 +92,8 @@ impl ForgottenReferences {
         Self { before_batch, until }
     }
 
-    /// Describes the references that were pruned before `beginning`, or returns `None` if no transaction precedes it.
+    /// Returns the range of pruned references, given the boundary `beginning` at which the retained references start.
+    /// Returns `None` if nothing has been pruned.
     #[must_use]
     pub fn before(beginning: Mark) -> Option<Self> {
         (beginning.sequence > Sequence::default()).then_some(Self::new(beginning.batch, beginning.log_time))
@@ -104,10 +106,11 @@ impl ForgottenReferences {
 pub struct ReferenceStatus {
     /// The head at which the lookup was made.
     pub head: Head,
-    /// The event to which the party gave the reference, and the head after its batch.
+    /// The event that carries the reference, with the head after the event's batch. `None` if the reference was not
+    /// found.
     pub found: Option<(SettlementEvent, Head)>,
-    /// If the reference identifies a proposal that has settled or been fully refunded, the event that closed the
-    /// proposal.
+    /// The event that closed the referenced proposal by settling or fully refunding it, with the head after its batch.
+    /// `None` if the proposal is open, or the reference is not for a proposal.
     pub ended: Option<(SettlementEvent, Head)>,
     /// The range of pruned references, if any. When set, a reference that was not found may still have been used.
     pub forgotten: Option<ForgottenReferences>,

@@ -17,7 +17,7 @@ use crate::asset::AssetType;
 use crate::identifier::{OutputId, Party, TermsId, TransactionId};
 use crate::quantity::{LogTime, Quantity, Sequence};
 
-/// The items that [`Rejection::TooMany`] counts.
+/// The kind of item whose count exceeded a limit in [`Rejection::TooMany`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub enum Counted {
     /// The parties that sign a transaction.
@@ -57,13 +57,13 @@ macro_rules! rejections {
                 match self { $(Self::$name { .. } => $code,)+ }
             }
 
-            /// The reason's name.
+            /// Returns the rejection's variant name, such as `"InputSpent"`.
             #[must_use]
             pub const fn name(&self) -> &'static str {
                 match self { $(Self::$name { .. } => stringify!($name),)+ }
             }
 
-            /// The evidence: each field's name, and its value as text.
+            /// Returns the rejection's details as pairs of field name and formatted value.
             #[must_use]
             pub fn evidence(&self) -> Vec<(&'static str, String)> {
                 match self {
@@ -108,28 +108,28 @@ macro_rules! rejections {
     };
 }
 
-/// One entry of the catalogue of reasons.
+/// The code, name and documentation of one rejection reason in [`CATALOGUE`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RejectionEntry {
     /// The error number, which is never reused.
     pub code: u16,
-    /// The name in source and on the wire.
+    /// The rejection's name, which is the same in the Rust enum and in API responses.
     pub name: &'static str,
     /// A description of what the rejection means.
     pub meaning: &'static str,
-    /// Advice for the sender.
+    /// Advice on how the transaction's sender can resolve the rejection.
     pub advice: &'static str,
 }
 
-// JSON receipts contain the meaning and advice of a recorded rejection, and released verifiers compare both with their
-// own text. Do not reword the entries with codes 200 and above, or code 120, which is recorded if a faulty validator
-// certifies an overflowing command.
+// Do not reword the rejections with code 120, or with codes 200 and above. Their meaning and advice appear in JSON
+// receipts, and released verifiers require an exact match. Code 120 can appear there if a faulty validator certifies an
+// overflowing command.
 rejections! {
     /// The bytes are not the canonical encoding of one transaction.
     100 Malformed {} => "Encode the transaction with a client library for this protocol version, without trailing bytes.";
     /// The encoded transaction is larger than the limit.
     101 TooLarge {
-        /// Its size in bytes.
+        /// The size of the encoded transaction, in bytes.
         bytes: u64,
         /// The limit in bytes.
         bytes_max: u64,
@@ -138,16 +138,16 @@ rejections! {
     102 WrongCluster {} => "Connect to the ledger that the transaction was signed for, or build and sign it for this one.";
     /// The transaction specifies a Raft group that this ledger does not have.
     103 WrongGroup {
-        /// The group it names.
+        /// The Raft group that the transaction specifies.
         group: u16,
     } => "Use group 0.";
     /// The transaction or its group has too many items of one kind, such as signers, inputs or outputs.
     104 TooMany {
-        /// The kind of part.
+        /// The kind of item that exceeds its limit.
         counted: Counted,
-        /// How many there are.
+        /// The number of items that were submitted.
         count: u64,
-        /// How many are allowed.
+        /// The maximum number of items allowed.
         count_max: u64,
     } => "Split the work into several transactions. `GET /v1/cluster` returns the limits.";
     /// The transaction consumes nothing, creates nothing, changes no supply and has no note.
@@ -161,19 +161,19 @@ rejections! {
     107 SignatureCount {
         /// The number of signatures that are attached.
         signatures: u64,
-        /// The number of signers that the body names.
+        /// The number of signers that the transaction lists.
         signers: u64,
     } => "Provide one signature per signer, in signer order.";
     /// An output appears twice among the inputs and references.
     108 DuplicateInput {
-        /// The output that is named twice.
+        /// The id of the output that is listed twice.
         output: OutputId,
     } => "List every input and reference once.";
     /// A quantity is zero, or negative where only positive quantities are allowed.
     109 QuantityOutOfRange {
-        /// Which part of the transaction holds it.
+        /// The part of the transaction (outputs or terms) that contains the invalid quantity.
         part: Part,
-        /// Its index in that part.
+        /// The index of the output or terms with the invalid quantity.
         index: u16,
     } => "Omit zero-quantity outputs. Leg and allocation quantities must be positive.";
     /// Terms have fewer than two legs, or a leg's payer is also its receiver.
@@ -198,23 +198,23 @@ rejections! {
     } => "Reference only grants. Consume everything else as an input.";
     /// An allocation does not match a leg of the terms included for this action.
     114 AllocationMismatch {
-        /// Which part of the transaction holds it.
+        /// Whether the mismatched allocation is among the inputs or the outputs.
         part: Part,
-        /// Its index in that part.
+        /// The index of the mismatched allocation among the inputs or outputs.
         index: u16,
     } => "Include the terms with the matching action. The allocation must have its leg's number, payer, asset and quantity.";
     /// The transaction contains unused terms.
     115 TermsUnused {
-        /// The terms that nothing refers to.
+        /// The id of the unused terms.
         terms: TermsId,
     } => "Omit terms that this transaction does not propose, settle or reject.";
     /// A required signer is missing.
     116 MissingSigner {
         /// The party that has to sign.
         party: Party,
-        /// Which part of the transaction needs it.
+        /// The part of the transaction that requires the missing signature.
         part: Part,
-        /// Index in that part.
+        /// The index of the item, such as an input or output, that requires the missing signature.
         index: u16,
     } => "Add the party to the signers and have it sign.";
     /// A leg is funded by more than one allocation.
@@ -235,25 +235,25 @@ rejections! {
     119 Underpaid {
         /// The party that receives too little.
         party: Party,
-        /// The asset that the quantities refer to.
+        /// The asset in which the party is underpaid.
         asset: AssetType,
-        /// The quantity that it is due from settled legs, returned allocations and payments with a reference.
+        /// The quantity that the party is owed from settled legs, refunded allocations and payments with a reference.
         due: Quantity,
-        /// The quantity that the outputs pay it.
+        /// The quantity that the transaction's outputs pay to the party.
         paid: Quantity,
     } => "Create positions for everything that settled legs and returned allocations owe to the party.";
     /// A sum of quantities does not fit a signed 128-bit integer.
     120 Overflow {
-        /// The asset that the quantities refer to.
+        /// The asset whose sum overflows.
         asset: AssetType,
     } => "Use smaller quantities: their sums have to fit, too.";
     /// The inputs and supply changes of an asset do not add up to its outputs.
     121 NotConserved {
         /// The asset whose inputs and outputs differ.
         asset: AssetType,
-        /// The sum that enters the transaction.
+        /// The sum of the asset's inputs and supply changes.
         inflow: Quantity,
-        /// The sum that leaves the transaction.
+        /// The sum of the asset's outputs.
         outflow: Quantity,
     } => "Return the remainder as change, or add a supply change that the issuer signs.";
     /// The transaction creates a negative position without referencing a grant for it.
@@ -287,7 +287,7 @@ rejections! {
          transfer command.";
     /// The transaction came too late: log time had reached its `valid_until`.
     200 Expired {
-        /// The log time of its batch.
+        /// The log time of the batch that sequenced the expired transaction.
         log_time: LogTime,
     } => "Nothing happened. Build it again with a later valid_until.";
     /// `valid_until` is further in the future than the limit allows. The transaction has no place in the order. The same
@@ -299,7 +299,7 @@ rejections! {
     /// The ledger does not contain the head that the client signed. Either the head is older than the history that is
     /// kept, or the ledger forked or was rolled back.
     202 HeadUnknown {
-        /// The size of the signed head.
+        /// The transaction count of the head that the client signed.
         size: Sequence,
     } => "If the head is older than the history that is kept, sign a newer one. Otherwise stop, and compare heads \
           with other parties: this is not the ledger that you saw before.";
@@ -322,89 +322,89 @@ rejections! {
     205 InputUnknown {
         /// Index of the input.
         input: u16,
-        /// The output it names.
+        /// The id of the unknown output that the input refers to.
         output: OutputId,
     } => "Check the input's origin and content. If another transaction creates it, submit that one first.";
     /// An input was consumed earlier in the order.
     206 InputSpent {
         /// Index of the input.
         input: u16,
-        /// The output it names.
+        /// The id of the output that was already spent.
         output: OutputId,
-        /// The transaction that consumed it.
+        /// The earlier transaction that spent the output.
         winner: TransactionId,
     } => "Another transaction won the race. Choose other inputs and build a new transaction; resending this one never helps.";
     /// A referenced grant does not exist: no transaction up to this place in the order created it with this content.
     207 ReferenceUnknown {
         /// Index of the reference.
         reference: u16,
-        /// The output it names.
+        /// The output id of the unknown grant.
         output: OutputId,
     } => "Check the grant's origin and content.";
     /// A referenced grant was revoked earlier in the order.
     208 ReferenceSpent {
         /// Index of the reference.
         reference: u16,
-        /// The output it names.
+        /// The output id of the revoked grant.
         output: OutputId,
-        /// The transaction that revoked it.
+        /// The transaction that revoked the grant.
         winner: TransactionId,
     } => "Ask the issuer for a new grant.";
     /// Another member of the atomic group was rejected, so the whole group was.
     209 GroupMemberRejected {
         /// Index of the first rejected member in the group.
         member: u16,
-        /// That member's reason.
+        /// The error code of the atomic group's first rejected transaction.
         code: u16,
     } => "Read the reason of the member that the error names. Then build the whole group again.";
     /// The payer's positions hold less than the command needs.
     210 InsufficientFunds {
-        /// The payer that holds too little.
+        /// The payer that has insufficient funds.
         party: Party,
-        /// The asset that the quantities refer to.
+        /// The asset in which the payer's funds are insufficient.
         asset: AssetType,
-        /// The sum of the positions.
+        /// The total quantity of the asset that the payer can spend.
         available: Quantity,
     } => "Fund the payer, or send less.";
     /// The payer's funds are spread over more positions than one command may consume.
     211 TooFragmented {
         /// The payer whose holding is spread over too many positions.
         party: Party,
-        /// The asset that the quantities refer to.
+        /// The asset that is spread over too many positions.
         asset: AssetType,
     } => "Merge the payer's positions first.";
     /// Another member of the atomic group already had a place in the order, alone or in another group. So the group can
     /// no longer happen as a whole.
     212 GroupMemberSequenced {
-        /// Index of the first member that already had a place in the order.
+        /// The index in the atomic group of the first transaction that was already sequenced.
         member: u16,
     } => "Look up the outcome of the member that the error names. Then build a new group of what is still to be done.";
     /// The transaction proposes or settles terms that have already settled.
     213 TermsSettled {
-        /// The terms; where several have settled, those with the smallest identifier.
+        /// The id of the terms that have already settled. If there are several, the lowest id is reported.
         terms: TermsId,
-        /// The transaction that settled them.
+        /// The earlier transaction that settled the terms.
         winner: TransactionId,
     } => "The trade is done: look up the transaction that settled it. Another trade with equal legs needs a nonce of its own.";
     /// The party has used this reference before, or the asset is described already.
     214 NoteRepeated {
-        /// Index of the note; where several are repeated, that with the smallest identifier.
+        /// The index of the repeated note. If there are several, the note with the lowest id is reported.
         note: u16,
-        /// The transaction that has the earlier note.
+        /// The earlier transaction that committed a note with the same id.
         winner: TransactionId,
     } => "If the same was sent twice, it is done: look up the earlier transaction. Another settlement needs a reference of its own.";
 }
 
-/// The part of a transaction to which evidence refers.
+/// The part of a transaction that caused a rejection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub enum Part {
-    /// The list `inputs` of the movements.
+    /// The transaction's list of inputs.
     Input,
-    /// The list `outputs` of the movements.
+    /// The transaction's list of outputs.
     Output,
-    /// The list `supply` of the movements.
+    /// The transaction's list of supply changes.
     Supply,
-    /// The list `terms` of the movements. The index identifies the terms entry.
+    /// The transaction's list of terms. The rejection's index refers to an entry of this list, not to a leg.
     Terms,
     /// The command's payments.
     Command,

@@ -13,24 +13,27 @@ use crate::entry::ConfigurationChange;
 use crate::identifier::{Party, canonical_bytes};
 use crate::protocol::Protocol;
 
-/// The prefix of a pseudo-key that encodes a setting. Finding a real key with this prefix takes 2^128 attempts.
+/// The prefix that marks a 32-byte key as an encoded setting instead of a real public key. Finding a real key with this
+/// prefix takes 2^128 attempts.
 const TAG: &[u8; 16] = b"seriatim setting";
-/// The maximum number of separate gaps that a ledger can acknowledge. Each gap is encoded as one pseudo-key in
-/// governor-signed changes.
+/// The maximum number of separate proof gaps that a ledger can acknowledge. Each gap is encoded as a 32-byte dummy key
+/// in governor-signed changes.
 #[doc(hidden)]
 pub const ACKNOWLEDGED_GAPS_MAX: usize = 128;
-/// The largest batch number that a setting can encode. Batch numbers take 7 bytes, so that two fit in one pseudo-key.
+/// The largest batch number that a setting can encode. Batch numbers take 7 bytes, so that two fit in the 32-byte dummy
+/// key that carries the setting.
 const BATCH_MAX: u64 = (1 << 56) - 1;
 
-/// A change of a replicated setting. Like any change of the configuration, it is a batch and begins an epoch.
+/// A change to a replicated setting. Like any configuration change, it is applied as its own batch and starts a new
+/// epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 #[non_exhaustive]
 pub enum Setting {
-    /// Sets the reference retention period ([`crate::memory`]) in milliseconds of log time, at least
+    /// Sets the reference retention period ([`crate::reference_retention`]) in milliseconds of log time, at least
     /// [`KEEP_HISTORY_MS_MIN`](crate::entry::KEEP_HISTORY_MS_MIN). `None` retains references indefinitely.
     KeepReferences(Option<u64>),
-    /// Makes the ledger private, so that each party can read only the data that involves it ([`crate::pass`]). This is
-    /// irreversible, because reverting it would expose private settlements.
+    /// Makes the ledger private, so that each party can read only the data that involves it
+    /// ([`crate::read_credential`]). This is irreversible, because reverting it would expose private settlements.
     MakePrivate,
     /// Whether pruning may delete batches that the required provers have not attested. By default, it waits for them.
     PruneUnattested(bool),
@@ -38,10 +41,10 @@ pub enum Setting {
     PruneUnarchived(bool),
     /// Lets attestation and pruning continue past unproved batches. This cannot be undone.
     AcknowledgeGap {
-        /// The first batch of the gap.
+        /// The first batch of the unproved range.
         #[borsh(serialize_with = "write_batch", deserialize_with = "read_batch")]
         first_batch: u64,
-        /// The last batch of the gap, below 2^56.
+        /// The last batch of the unproved range. It must be below 2^56.
         #[borsh(serialize_with = "write_batch", deserialize_with = "read_batch")]
         last_batch: u64,
     },
@@ -77,12 +80,13 @@ impl Setting {
         ConfigurationChange::RemoveProvers(vec![self.pseudo_key()])
     }
 
-    /// The settings that acknowledge these batches.
+    /// Returns one [`Self::AcknowledgeGap`] setting for each range of unproved batches in `gaps`.
     pub(crate) fn acknowledgements(gaps: &BatchSet) -> impl Iterator<Item = Self> {
         gaps.ranges().map(|gap| Self::AcknowledgeGap { first_batch: *gap.start(), last_batch: *gap.end() })
     }
 
-    /// Encodes the setting as a pseudo-key: the tag followed by the setting's bytes.
+    /// Encodes the setting as a 32-byte dummy key, so that it can be carried in a list of keys. The key is a fixed
+    /// prefix followed by the setting's bytes.
     pub(crate) fn pseudo_key(&self) -> Party {
         let mut key = [0; 32];
         key.iter_mut().zip(TAG.iter().chain(&canonical_bytes(self))).for_each(|(slot, byte)| *slot = *byte);

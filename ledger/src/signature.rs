@@ -11,8 +11,8 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use crate::identifier::{AtomicGroupId, Party, TransactionId, tagged_hash};
 
-/// The message to sign for a transaction: a tag and the identifier. The tag makes signatures for other purposes
-/// invalid here. A member of an atomic group signs for that group only, so its signatures are invalid outside of it.
+/// Returns the message to sign for a transaction: a domain separation tag and the transaction id. For a member of an
+/// atomic group, the message also commits to the group's id, so the signature is invalid outside that group.
 #[must_use]
 pub fn transaction_message(id: &TransactionId, group: Option<&AtomicGroupId>) -> [u8; 48] {
     match group {
@@ -24,7 +24,7 @@ pub fn transaction_message(id: &TransactionId, group: Option<&AtomicGroupId>) ->
     }
 }
 
-/// The message to sign for a 32-byte statement. `tag` names the kind of the statement.
+/// Builds the message to sign by prefixing a 32-byte `statement` with the domain separation `tag`.
 #[must_use]
 pub fn message(tag: &[u8; 16], statement: &[u8; 32]) -> [u8; 48] {
     let mut bytes = [0_u8; 48];
@@ -48,7 +48,7 @@ impl Signature {
         Self(bytes)
     }
 
-    /// The 64 bytes.
+    /// Returns the signature's raw bytes.
     #[must_use]
     pub const fn as_bytes(&self) -> &[u8; 64] {
         &self.0
@@ -67,7 +67,7 @@ impl std::fmt::Debug for Signature {
 pub struct SigningKey {
     seed: [u8; 32],
     party: Party,
-    // Cached, because deriving the key pair takes as long as two signatures.
+    // The key pair is cached, because deriving it takes as long as making two signatures.
     pair: Arc<Ed25519KeyPair>,
 }
 
@@ -99,7 +99,7 @@ impl SigningKey {
     pub fn sign(&self, message: &[u8; 48]) -> Signature {
         let signature = self.pair.sign(message).as_ref().try_into().expect("a signature has 64 bytes");
         let signature = Signature::from_bytes(signature);
-        // a signature that was made here need not be verified
+        // Cache the new signature as valid, so that simulations do not spend time verifying it.
         if is_caching() {
             cache(SignatureClaim { signer: self.party(), message: *message, signature });
         }
@@ -113,7 +113,7 @@ impl std::fmt::Debug for SigningKey {
     }
 }
 
-/// One signature to verify.
+/// An Ed25519 signature, with the signer and message needed to verify it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct SignatureClaim {
     /// The party against whose key the signature is verified.
@@ -138,8 +138,8 @@ impl SignatureClaim {
         is_valid
     }
 
-    /// A stricter check that is faster than [`Self::is_valid_zip_215`] on most CPUs. It accepts every normally
-    /// generated signature, and none that ZIP-215 rejects.
+    /// Verifies the signature under strict Ed25519 rules, which is faster than [`Self::is_valid_zip_215`] on most CPUs.
+    /// It accepts every normally generated signature, and never accepts a signature that ZIP-215 rejects.
     ///
     /// The strict check requires the bytes of `R` to equal the encoding of the computed point (RFC 8032 without the
     /// cofactor). ZIP-215 multiplies both sides by 8, and accepts non-canonical encodings of `R`.
@@ -196,14 +196,14 @@ pub fn all_hold(claims: &[SignatureClaim]) -> bool {
 /// Returns the index of the first invalid signature, if any.
 #[must_use]
 pub fn first_false(claims: &[SignatureClaim]) -> Option<usize> {
-    // Skip `all_hold` for small inputs, where it would only duplicate the individual checks below.
+    // Skip batch verification for small inputs, where it would only duplicate the individual checks below.
     if claims.len() > UNBATCHED_SIGNATURES_MAX && all_hold(claims) {
         return None;
     }
     claims.iter().position(|claim| !claim.holds())
 }
 
-/// The name of [`SignatureClaim`] in release 0.1.0.
+/// An alias of [`SignatureClaim`], for compatibility with release 0.1.0.
 #[deprecated = "use `SignatureClaim`"]
 pub type Claim = SignatureClaim;
 
@@ -212,7 +212,7 @@ mod tests {
     use super::*;
     use crate::identifier::parse_hex_id;
 
-    /// A point of order 8, as a key.
+    /// A weak public key: the hexadecimal encoding of a curve point of order 8.
     const SMALL_ORDER_KEY: &str = "c7176a703d4dd84fba3c0b760d10670f2a2053fa2c39ccc64ec7fd7792ac037a";
 
     fn verify_as_batch(claims: &[SignatureClaim]) -> bool {
@@ -226,7 +226,7 @@ mod tests {
         // every message.
         let mut neutral = [0; 64];
         neutral[0] = 1;
-        // not parsed as a party, which would fail for a key of small order
+        // Build the party from raw bytes, because parsing would refuse a small-order key.
         let signer = Party::from_bytes(parse_hex_id(SMALL_ORDER_KEY).expect("64 digits"));
         let claim = |number| SignatureClaim {
             signer,

@@ -18,14 +18,15 @@ pub struct Leg {
     pub receiver: Party,
     /// The asset that is paid.
     pub asset: AssetType,
-    /// The amount, above zero.
+    /// The amount that is paid, which must be positive.
     pub quantity: Quantity,
 }
 
-/// Two or more legs that settle together or not at all. The payments may form a ring of any length.
+/// The terms of a trade: two or more legs that settle atomically. The payments may form a cycle through any number of
+/// parties.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub struct Terms {
-    /// The payments. An allocation names its leg by the index in this list.
+    /// The payments that settle together. An allocation refers to its leg by its index in this list.
     pub legs: Vec<Leg>,
     /// A number that distinguishes otherwise identical trades, such as the trade's own id.
     pub nonce: u64,
@@ -40,7 +41,7 @@ impl Terms {
         Self { legs, nonce: note.as_bytes().first_chunk().copied().map(u64::from_le_bytes).unwrap_or_default() }
     }
 
-    /// The identifier that allocations are locked to.
+    /// Returns the hash of the terms, by which allocations refer to them.
     #[must_use]
     pub fn id(&self) -> TermsId {
         TermsId::from_bytes(tagged_hash_of(b"seriatim terms..", &[], self))

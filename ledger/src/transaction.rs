@@ -30,7 +30,7 @@ pub use crate::signature::{SIGNATURE_BYTES, Signature};
 pub struct Origin {
     /// The transaction that created the output.
     pub transaction: TransactionId,
-    /// The output's index in that transaction, from 0.
+    /// The output's zero-based index in the transaction that created it.
     pub index: u16,
 }
 
@@ -49,29 +49,29 @@ pub fn output_id(transaction: &TransactionId, index: u16, contract: &Contract) -
     OutputId::from_bytes(tagged_hash_of(b"seriatim output.", &parts, contract))
 }
 
-/// The right by which an input is consumed.
+/// The way in which a transaction spends an input, which determines who must sign and which rules apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub enum Unlock {
     /// The owner of a position spends it, or the issuer revokes a grant.
     Owner,
-    /// An allocation pays its leg of terms that the transaction settles.
+    /// The allocation is spent to pay its leg, because the transaction settles its terms.
     Settle,
     /// The payer takes an allocation back.
     Withdraw,
     /// A party to the terms rejects them, which returns the allocation.
     Reject,
-    /// Anyone returns an allocation once log time has reached its expiry.
+    /// The allocation has expired and is refunded. Anyone may submit this refund.
     Expire,
 }
 
 /// An output that a transaction consumes, with its whole content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub struct Input {
-    /// The output's origin.
+    /// The transaction and output index that created the consumed output.
     pub origin: Origin,
     /// The output's content.
     pub contract: Contract,
-    /// The right by which the output is consumed.
+    /// How the output is spent: by its owner, or by settlement, withdrawal, rejection or expiry.
     pub unlock: Unlock,
 }
 
@@ -83,10 +83,10 @@ impl Input {
     }
 }
 
-/// An output that has to exist for a transaction and that the transaction does not consume.
+/// A reference input: an output that must be unspent, and that the transaction reads without consuming.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub struct Reference {
-    /// The output's origin.
+    /// The transaction and output index that created the referenced output.
     pub origin: Origin,
     /// The output's content.
     pub contract: Contract,
@@ -105,27 +105,27 @@ impl Reference {
 pub struct SupplyChange {
     /// The asset whose supply changes.
     pub asset: AssetType,
-    /// The amount; never zero.
+    /// The change in supply: positive to issue, negative to redeem, and never zero.
     pub quantity: Quantity,
 }
 
-/// A transaction's action on terms that it reveals.
+/// The action that a transaction performs on a set of terms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub enum TermsAction {
-    /// Locks allocations to the terms.
+    /// Proposes the terms, and locks funds for them in new allocations.
     Propose,
-    /// Pays every leg.
+    /// Settles the terms by paying all of their legs.
     Settle,
     /// Rejects the terms, which returns the allocations that are locked to them.
     Reject,
 }
 
-/// Terms that a transaction reveals, and what it does with them.
+/// A set of terms in a transaction, with the action (propose, settle or reject) to perform on them.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub struct TermsEntry {
     /// The transaction's action on the terms.
     pub action: TermsAction,
-    /// The terms in full.
+    /// The terms on which the action is performed.
     pub terms: Terms,
 }
 
@@ -135,14 +135,14 @@ pub struct Movements {
     /// Outputs that are consumed.
     #[borsh(deserialize_with = "crate::identifier::read_list")]
     pub inputs: Vec<Input>,
-    /// Outputs that have to exist and are not consumed.
+    /// The reference inputs: outputs that must be unspent, and that the transaction reads without consuming.
     pub references: Vec<Reference>,
-    /// Contracts created, in output order.
+    /// The outputs that the transaction creates, in index order.
     #[borsh(deserialize_with = "crate::identifier::read_list")]
     pub outputs: Vec<Contract>,
     /// Supply issued and redeemed, in strictly ascending order of asset.
     pub supply: Vec<SupplyChange>,
-    /// Terms proposed, settled and rejected.
+    /// The terms that the transaction proposes, settles or rejects.
     #[borsh(deserialize_with = "crate::identifier::read_list")]
     pub terms: Vec<TermsEntry>,
 }
@@ -151,7 +151,7 @@ pub struct Movements {
 /// not know which of their positions it will use.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub enum Command {
-    /// Pays from the payer's positions.
+    /// Transfers an asset from one party to another. The ledger selects which of the payer's positions to spend.
     Transfer {
         /// The asset that is paid.
         asset: AssetType,
@@ -159,22 +159,22 @@ pub enum Command {
         from: Party,
         /// The party that is paid.
         to: Party,
-        /// The amount, above zero.
+        /// The amount to transfer, which must be positive.
         quantity: Quantity,
     },
-    /// Pays every leg from its payer's positions; every payer signs.
+    /// Settles terms by paying each leg directly from its payer's positions. Every payer must sign.
     Settle {
         /// The terms whose legs are all paid at once.
         terms: Terms,
     },
 }
 
-/// The effect that a transaction asks for.
+/// The operation that a transaction requests: explicit inputs and outputs, or a command.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub enum Intent {
     /// Consumes and creates explicitly listed outputs.
     Movements(Movements),
-    /// Pays from positions that are chosen after ordering.
+    /// Pays from positions that the ledger selects when it applies the transaction.
     Command(Command),
 }
 
@@ -193,27 +193,29 @@ pub struct SeenHead {
 pub struct Body {
     /// The ledger for which the transaction is meant.
     pub cluster: ClusterId,
-    /// The Raft group of that ledger. A ledger has only group 0.
+    /// The ledger's Raft group, which is always 0.
     pub group: u16,
     /// At this log time and later the transaction is rejected. This bounds how long its outcome can be unknown.
     pub valid_until: LogTime,
     /// Distinguishes otherwise equal transactions.
     pub nonce: u64,
-    /// A head that the ledger must contain.
+    /// The last head that the client saw, if any. A ledger whose history does not contain this head rejects the
+    /// transaction.
     pub seen_head: Option<SeenHead>,
     /// The parties that sign, in strictly ascending order.
     pub signers: Vec<Party>,
     /// The attached references and asset descriptions. If the list is empty, the body is encoded as in protocol version
     /// 1.
     pub notes: Vec<Note>,
-    /// The effect that the transaction asks for.
+    /// The operation that the transaction requests: explicit inputs and outputs, or a command.
     pub intent: Intent,
-    /// The atomic group to which the transaction belongs. It is signed, but not part of the transaction's identifier. So
-    /// members can spend each other's outputs, and the group's identifier can be a hash of its members.
+    /// The atomic group to which the transaction belongs, if any. This field is signed but excluded from the
+    /// transaction id, so that members can spend each other's outputs and the group id can be a hash of their ids.
     pub atomic: Option<AtomicGroupId>,
 }
 
-/// The byte that is encoded instead of the intent's variant tag to signal that a list of notes precedes the intent.
+/// The tag byte that introduces a list of notes in an encoded transaction body. It appears where the variant tag of the
+/// [`Intent`] would otherwise be.
 const NOTES_TAG: u8 = 2;
 
 impl BorshSerialize for Body {
@@ -259,7 +261,8 @@ impl Body {
         transaction_message(&self.id(), self.atomic.as_ref())
     }
 
-    /// The part of this body's canonical bytes that the identifier hashes: all but the atomic group, which comes last.
+    /// Returns the bytes that are hashed to form the transaction id: the body's canonical encoding without its trailing
+    /// atomic group field.
     fn id_preimage<'a>(&self, canonical: &'a [u8]) -> &'a [u8] {
         let group_bytes = if self.atomic.is_some() { 33 } else { 1 };
         canonical.get(..canonical.len().saturating_sub(group_bytes)).unwrap_or_default()
@@ -289,7 +292,7 @@ fn transaction_id(body_bytes: &[u8]) -> TransactionId {
 /// A body and its signatures, one per signer and in the signers' order.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub struct Transaction {
-    /// The signed part.
+    /// The transaction's content, which the signatures cover.
     pub body: Body,
     /// The signatures over [`Body::signed_message`].
     pub signatures: Vec<Signature>,
@@ -302,14 +305,14 @@ impl Transaction {
         self.body.id()
     }
 
-    /// The canonical bytes.
+    /// Returns the transaction's canonical encoding.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         canonical_bytes(self)
     }
 }
 
-/// A transaction as received: decoded from canonical bytes and identified, but not checked.
+/// A decoded transaction with its computed id. It has not been validated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReceivedTransaction {
     transaction: Transaction,
@@ -319,7 +322,7 @@ pub struct ReceivedTransaction {
 }
 
 impl ReceivedTransaction {
-    /// Encodes a transaction that this process made. Returns it as if it had been received, and its canonical bytes.
+    /// Encodes a locally built transaction. Returns it as a [`ReceivedTransaction`], together with its canonical bytes.
     #[must_use]
     pub fn encode(transaction: Transaction) -> (Self, Vec<u8>) {
         let mut bytes = buffer_for(&transaction);
@@ -332,12 +335,12 @@ impl ReceivedTransaction {
     /// Decodes exactly one transaction from its canonical bytes.
     ///
     /// # Errors
-    /// If the bytes are not exactly the canonical encoding of one transaction.
+    /// Fails unless the bytes are exactly the canonical encoding of one transaction.
     pub fn decode(bytes: &[u8]) -> io::Result<Self> {
         let mut rest = bytes;
         let body = Body::deserialize(&mut rest)?;
         let body_length = bytes.len().saturating_sub(rest.len());
-        // the encoding is one-to-one, so the bytes read are the canonical bytes of the body
+        // Hash the received bytes without re-encoding the body, because a body has only one valid encoding.
         let id = transaction_id(body.id_preimage(bytes.get(..body_length).unwrap_or_default()));
         let transaction = Transaction { body, signatures: Vec::deserialize(&mut rest)? };
         let trailing =
@@ -348,7 +351,8 @@ impl ReceivedTransaction {
         Ok(Self { transaction, extension, id, encoded_bytes: bytes.len() })
     }
 
-    /// The decoded transaction. It has no signatures if it [uses policies](Self::uses_policies).
+    /// Returns the decoded transaction. Its signature list is empty if it [uses signing policies](Self::uses_policies),
+    /// because those signatures are stored separately.
     #[must_use]
     pub const fn transaction(&self) -> &Transaction {
         &self.transaction

@@ -15,7 +15,7 @@ use crate::transaction::Origin;
 pub struct Place {
     /// The log position of the creating transaction.
     pub sequence: Sequence,
-    /// The output's index in that transaction.
+    /// The output's index in the transaction that created it.
     pub index: u16,
 }
 
@@ -42,19 +42,19 @@ pub trait LedgerView: Sync {
     /// Returns the output's location in the log, or `None` if it is spent or does not exist.
     ///
     /// # Errors
-    /// If the storage fails.
+    /// Fails if the storage cannot be read.
     fn live(&self, id: &OutputId) -> Result<Option<Place>, ViewFault>;
 
     /// The transaction that consumed the output with this origin and identifier, if the output ever existed and was consumed.
     ///
     /// # Errors
-    /// If the storage fails.
+    /// Fails if the storage cannot be read.
     fn spender(&self, id: &OutputId, origin: &Origin) -> Result<Option<TransactionId>, ViewFault>;
 
     /// Returns the log position and outcome of a transaction, or `None` if it is not in the retained history.
     ///
     /// # Errors
-    /// If the storage fails.
+    /// Fails if the storage cannot be read.
     fn outcome(&self, id: &TransactionId) -> Result<Option<(Sequence, RecordedOutcome)>, ViewFault>;
 
     /// A cheap filter that avoids calls to [`Self::outcome`]. Returns `false` only if no transaction with this id and
@@ -63,25 +63,24 @@ pub trait LedgerView: Sync {
         true
     }
 
-    /// Returns the lowest id in `terms` that has settled, with the transaction that settled it. Each id is paired with
-    /// the log position at which its search starts, and the search covers only the retained references. Committed notes
-    /// are found in the same way, by [`crate::NoteId::index_key`].
+    /// Returns the lowest terms id in `terms` that has already settled, together with the id of the settling
+    /// transaction.
     ///
     /// # Errors
-    /// If the storage fails.
+    /// Fails if the storage cannot be read.
     fn first_settled(&self, terms: &[(TermsId, Sequence)]) -> Result<Option<(TermsId, TransactionId)>, ViewFault>;
 
-    /// The log root when the log had `size` transactions, if a batch ended there. For size 0 it is the empty root, because
-    /// every ledger starts empty.
+    /// Returns the Merkle root of the first `size` transactions, or `None` if no retained batch ends at that size. For
+    /// size 0, returns the root of the empty tree.
     ///
     /// # Errors
-    /// If the storage fails.
+    /// Fails if the storage cannot be read.
     fn log_root_at(&self, size: Sequence) -> Result<Option<Hash>, ViewFault>;
 
     /// Returns the owner's first `limit` unspent, positive positions of the asset, in ascending order of output id.
     /// Returns fewer than `limit` only if there are no more.
     ///
     /// # Errors
-    /// If the storage fails.
+    /// Fails if the storage cannot be read.
     fn positions(&self, owner: &Party, asset: &AssetType, limit: usize) -> Result<Vec<LiveOutput>, ViewFault>;
 }

@@ -18,17 +18,17 @@ pub trait PolicyView: Sync {
     /// transaction, so the `None` case must be cheap.
     ///
     /// # Errors
-    /// If the storage fails.
+    /// Fails if the storage cannot be read.
     fn policy(&self, party: &Party) -> Result<Option<Arc<PolicyState>>, ViewFault>;
 
     /// Returns the clock that measures key recovery delays, as of the last batch.
     fn recovery_clock(&self) -> RecoveryClock;
 }
 
-/// Policies that are held in memory.
+/// An in-memory table of the parties' signing policies.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PolicyTable {
-    /// The parties that have a policy.
+    /// The policy state of each party that has a signing policy.
     pub states: BTreeMap<Party, Arc<PolicyState>>,
     /// The clock that measures key recovery delays, as of the last batch.
     pub clock: RecoveryClock,
@@ -66,24 +66,24 @@ pub enum PolicyRefusal {
     /// Another member of the transaction's atomic group is not authorised. The value is that member's index.
     #[error("member {0} of the atomic group is not authorised: have its signers sign with their current keys")]
     GroupMember(usize),
-    /// The policy change does not apply.
+    /// The transaction contains a signing policy change that cannot be applied.
     #[error(transparent)]
     Change(ChangeRefusal),
 }
 
-/// The effects of a batch that concern policies.
+/// The signing policy changes that a batch committed, and the transactions that its policy checks refused.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PolicyEffects {
-    /// The committed changes, in order.
+    /// The committed signing policy changes, in log order.
     pub records: Vec<PolicyRecord>,
-    /// The refusals, by the transaction's index in the bundle. The result of a refused transaction is
-    /// [`super::MemberResult::Rejected`], unless its validity period is out of range, or a transaction with the same id
-    /// already has a log position. A private ledger must not reveal that transaction's outcome to an unauthorised
-    /// sender.
+    /// A refused transaction's result is normally [`super::MemberResult::Rejected`]. Duplicates and transactions with
+    /// an out-of-range validity period have their usual results instead. If a duplicate is listed here, its sender is
+    /// unauthorised, so a private ledger must not reveal the original outcome.
     pub refusals: BTreeMap<usize, PolicyRefusal>,
 }
 
-/// The refusal for the first signer whose keys do not satisfy its policy.
+/// Checks each signer's keys against its signing policy. Returns the refusal for the first signer that fails, or `None`
+/// if all are authorised.
 pub(super) fn check_signers(
     view: &dyn PolicyView,
     received: &ReceivedTransaction,
@@ -96,7 +96,8 @@ pub(super) fn check_signers(
         }
         let verdict = match (authorizations.next(), state) {
             (Some(authorization), state) => authorization.check(state.as_ref().map(|state| (&state.id, &state.policy))),
-            // only a faulty validator certifies a transaction with too few signatures
+            // Refuse a signer that has a policy but no signature. This happens only if a faulty validator certified the
+            // transaction.
             (None, Some(_)) => Err(AuthorizationFault::Retired),
             (None, None) => Ok(()),
         };

@@ -1,5 +1,5 @@
-//! Partitions a batch into components that can be resolved in parallel. Transactions belong to the same component if
-//! they share an output that the batch creates or consumes.
+//! Partitions a batch into the connected components of its conflict graph, which can be executed in parallel.
+//! Transactions belong to the same component if they share an output that the batch creates or consumes.
 
 use injected_bugs::{InjectedBug, is_injected};
 
@@ -8,14 +8,14 @@ use crate::bundle::BundleLayout;
 use crate::id_map::IdHasherBuilder;
 use crate::transaction::Intent;
 
-/// Groups the batch's submissions into components. Each component is in log order, and components are sorted by their
-/// first submission.
+/// Groups the batch's submissions into the connected components of their conflict graph. Each component is in log
+/// order, and components are sorted by their first submission.
 ///
-/// An output links the transactions that create, consume or reference it. References alone link nothing, because an
-/// output that the batch neither creates nor consumes does not change. So the users of one grant need not wait for each
-/// other. In the same way, terms link the transactions that settle them and those that propose them.
-/// Commands choose their inputs later and could touch anything, so a batch with a command is a single component.
-/// A transaction that turns out to be a duplicate may link more than is needed, which changes no outcome.
+/// Transactions conflict if one creates or consumes an output that another uses, or settles terms that another proposes
+/// or settles. Transactions that only reference the same grant do not conflict.
+///
+/// A batch with a command is a single component, because a command's inputs are not known in advance. A duplicate
+/// transaction may merge components unnecessarily, which changes no outcome.
 pub(super) fn conflict_components(members: &[Option<Box<DecodedMember>>], layout: &BundleLayout) -> Vec<Vec<usize>> {
     let submissions = layout.submissions();
     if is_injected(InjectedBug::ConflictsUnlinked) {

@@ -1,4 +1,4 @@
-//! The part of applying a bundle that needs no state, and so can run ahead on any thread.
+//! Decodes a bundle before it is applied. Decoding needs no ledger state, so it can run ahead on any thread.
 
 use std::ops::Range;
 
@@ -18,7 +18,7 @@ pub struct DecodedBundle {
     pub(super) protocol: Protocol,
     /// The decoded transactions. An entry is `None` if the transaction or its atomic group failed validation.
     pub(super) members: Vec<Option<Box<DecodedMember>>>,
-    /// The sets of submissions that are independent of each other.
+    /// The submission indices, grouped so that no two groups conflict and the groups can be executed in parallel.
     pub(super) components: Vec<Vec<usize>>,
 }
 
@@ -54,7 +54,7 @@ impl DecodedBundle {
         }
     }
 
-    /// The positions of submissions and transactions in the bundle.
+    /// Returns the locations of the submissions and transactions in the bundle's bytes.
     #[must_use]
     pub const fn layout(&self) -> &BundleLayout {
         &self.layout
@@ -80,8 +80,9 @@ impl DecodedBundle {
         })
     }
 
-    /// Returns the keys of the terms and notes that must be looked up in the entire history when the bundle is applied.
-    /// Terms that settle from allocations are omitted, because their search starts where the allocations were created.
+    /// Returns the terms ids and note ids in this bundle that must be checked for duplicates against the entire
+    /// history. Terms that settle from existing allocations are omitted, because their check covers only the history
+    /// since the allocations were created.
     pub fn new_claims(&self) -> impl Iterator<Item = TermsId> {
         self.members.iter().flatten().map(|member| &member.effects).flat_map(|effects| {
             let direct = effects.settled.iter().filter(|_| effects.settlements.is_empty());
@@ -90,10 +91,11 @@ impl DecodedBundle {
     }
 }
 
-/// Decodes a submission's transactions, or returns `None` unless all of them passed validation. Validators also certify
-/// encoding and group completeness, but both are checked again, because a wrong certificate must not stop a replica or
-/// split a group. Notes and policies are accepted only once their protocol version is active, because older binaries
-/// cannot decode them.
+/// Decodes a submission's transactions. Returns `None` if any of them failed validation or needs a protocol version
+/// that is not active yet, since older binaries could not decode it.
+///
+/// The encoding and the completeness of an atomic group are checked again here, so that a wrong validator certificate
+/// cannot stop a replica or split a group.
 fn decode_valid_submission(
     bundle: &AdmittedBundle<'_>,
     members: &Range<usize>,

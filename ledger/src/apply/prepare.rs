@@ -1,4 +1,5 @@
-//! The first stateful steps of applying a bundle: look everything up, and assign log positions.
+//! The first stateful steps of applying a bundle: reading the state that its transactions need, and assigning log
+//! positions.
 
 use injected_bugs::{InjectedBug, is_injected};
 
@@ -18,25 +19,29 @@ use super::authority::{BatchPolicies, PolicyRefusal, PolicyView, check_signers};
 use super::decode::{DecodedBundle, DecodedMember};
 use super::{BatchContext, MemberResult, SequencedBundle, SequencedMember, SequencedSubmission};
 
-/// A validated transaction, with the pre-batch state of everything that it touches. If the transaction was already
-/// sequenced, only the earlier outcome and the refusal are filled in.
+/// A validated transaction, with the ledger state that it depends on as of the start of the batch. For a duplicate of
+/// an earlier transaction, only `prior_outcome` and `refusal` are looked up.
 pub(super) struct PreparedMember<'a> {
     received: &'a ReceivedTransaction,
     prior_outcome: Option<(Sequence, RecordedOutcome)>,
-    /// Set if a signer's keys do not satisfy the policy that it had before the batch.
+    /// The result of checking the signers against their pre-batch signing policies, or `None` if all signers are
+    /// authorised.
     refusal: Option<Box<PolicyRefusal>>,
     pub(super) effects: &'a Effects,
-    /// For each input, its location in the log if it was unspent before the batch.
+    /// The log position and output index at which each input was created. An entry is `None` unless the input was
+    /// unspent before the batch.
     pub(super) input_locations: Vec<Option<Place>>,
-    /// For each reference input, its location in the log if it was unspent before the batch.
+    /// The log position and output index at which each reference input was created. An entry is `None` unless the
+    /// reference input was unspent before the batch.
     pub(super) reference_locations: Vec<Option<Place>>,
-    /// False if the transaction signed a head that this ledger does not contain.
+    /// Whether the transaction's `seen_head` is in this ledger's history. Also `true` if the transaction specifies no
+    /// head.
     pub(super) head_is_known: bool,
-    /// The lowest id among the transaction's proposed and settled terms that settled before this batch, with the
-    /// transaction that settled them.
+    /// The terms id and settling transaction, if an earlier batch already settled terms that this transaction proposes
+    /// or settles. If there are several such terms, the lowest id is used.
     pub(super) earlier_settlement: Option<(TermsId, TransactionId)>,
-    /// The lowest index key among the transaction's notes that were committed before this batch, with the transaction
-    /// that committed it.
+    /// The note id and original transaction, if an earlier batch already committed one of this transaction's notes. If
+    /// there are several such notes, the lowest id is used.
     pub(super) repeated_note: Option<(TermsId, TransactionId)>,
 }
 
@@ -123,7 +128,8 @@ fn prepare_member<'a>(
     })
 }
 
-/// Finds the first terms (by identifier) that the transaction proposes or settles although they settled before the batch.
+/// Checks whether the transaction proposes or settles terms that an earlier batch already settled. Returns the lowest
+/// such terms id and the transaction that settled them.
 fn find_earlier_settlement(
     view: &dyn LedgerView,
     body: &Body,
@@ -137,8 +143,8 @@ fn find_earlier_settlement(
         return Ok(None);
     }
     if let Intent::Movements(movements) = &body.intent {
-        // Assets can be locked only to terms that have not settled. So a search can start where the assets were locked, which may
-        // be in this batch.
+        // Search for an earlier settlement only from the log position at which the allocation was created. The terms
+        // cannot have settled before then, or the allocation would have been rejected.
         let settled = searches.get_mut(effects.proposed.len()..).unwrap_or_default();
         for (input, location) in movements.inputs.iter().zip(input_locations) {
             if let Contract::Allocation(locked) = &input.contract
@@ -152,8 +158,8 @@ fn find_earlier_settlement(
     view.first_settled(&searches)
 }
 
-/// Returns the result for a new transaction whose validity period prevents it from being sequenced. The history must
-/// retain a transaction for as long as it is valid, or it could be sequenced twice.
+/// Returns a refusal if a new transaction expires too far in the future, or expired so long ago that it may have been
+/// pruned. Otherwise duplicate detection could miss the transaction, and it could be sequenced twice.
 fn check_validity_period(prepared: &PreparedMember<'_>, context: &BatchContext<'_>) -> Option<MemberResult> {
     let BatchContext { log_time, validity_ms_max, history, .. } = context;
     let valid_until = prepared.body().valid_until;
@@ -169,8 +175,10 @@ fn check_validity_period(prepared: &PreparedMember<'_>, context: &BatchContext<'
     }
 }
 
-/// Whether every member of a submission satisfies the policies. Records the refusals if not. A policy change that passes is
-/// applied at position `next`, which is `None` if the submission gets no position in any case.
+/// Returns whether every transaction of a submission satisfies the signing policies, and records any refusals.
+///
+/// If the submission is a valid policy change, also applies it at log position `next`. Pass `None` for `next` if the
+/// submission is already refused.
 fn authorize<'a>(
     members: impl Iterator<Item = (usize, &'a PreparedMember<'a>)> + Clone,
     sequenced_in_batch: &IdMap<TransactionId, usize>,
@@ -180,7 +188,7 @@ fn authorize<'a>(
     let mut first_refused = None;
     for (index, (member, prepared)) in members.clone().enumerate() {
         let refusal = match (prepared.received.policy_change(), next) {
-            // A policy change is never part of an atomic group.
+            // The policy change can be applied immediately, because it is never part of an atomic group.
             (Some(signed), Some(next)) if !prepared.is_duplicate(sequenced_in_batch) => {
                 policies.apply_change(signed, prepared.body().valid_until, next)?
             }
@@ -221,7 +229,7 @@ pub(super) fn assign_log_positions(
     let position = |record: usize| context.next.plus(u64::try_from(record).expect("bundles are small"));
     for submission in submissions {
         let first = sequenced.transactions.len();
-        // the members of a submission pass validation together or not at all
+        // This yields either all of the submission's transactions or none, because they are validated as a unit.
         let valid_members =
             submission.members.clone().filter_map(|member| Some((member, members.get(member)?.as_ref()?)));
         let first_duplicate =

@@ -1,5 +1,5 @@
-//! Decides the outcomes of one component's submissions, in log order. This serial execution defines the correct
-//! outcomes.
+//! Executes a set of conflicting submissions (one component of the conflict graph) serially in log order, to decide
+//! their outcomes.
 
 mod command;
 mod holdings;
@@ -24,8 +24,8 @@ use super::{BatchContext, SequencedBundle, SequencedMember, SequencedSubmission,
 
 use holdings::SpendablePositions;
 
-/// A key that only one transaction can commit: the id of settled terms, or a note's [`NoteId::index_key`]. Both kinds
-/// share one index, which is keyed by [`TermsId`].
+/// A terms id or note id ([`NoteId::index_key`]), which at most one transaction can commit. Both kinds of id are stored
+/// in one index that is keyed by [`TermsId`].
 type UniqueKey = TermsId;
 
 /// The outcome and the effects of one transaction.
@@ -47,8 +47,8 @@ impl ResolvedTransaction {
     }
 }
 
-/// Resolves a component's submissions in order. Each result is paired with its index among the bundle's sequenced
-/// transactions.
+/// Executes one set of conflicting submissions in log order. Each transaction's result is paired with its index among
+/// the bundle's sequenced transactions.
 pub(super) fn resolve_component(
     view: &dyn LedgerView,
     context: &BatchContext<'_>,
@@ -99,7 +99,7 @@ pub(super) fn resolve_component(
     Ok(resolved)
 }
 
-/// The state of an output that this component has changed.
+/// The new state of an output that was created, consumed or restored earlier in this batch.
 #[derive(Clone, Copy)]
 enum OutputChange {
     Unspent(Place),
@@ -110,12 +110,12 @@ struct Resolver<'a> {
     view: &'a dyn LedgerView,
     context: &'a BatchContext<'a>,
     changes: IdMap<OutputId, OutputChange>,
-    /// The terms that this component has settled and the notes that it has committed, with the transactions that did so.
+    /// Maps the id of each set of terms that has settled so far, and of each committed note, to its transaction.
     claimed_keys: IdMap<UniqueKey, TransactionId>,
     /// The positions that commands can spend. `None` if the batch has no commands, because only commands search for
     /// positions.
     holdings: Option<SpendablePositions>,
-    /// An upper bound on the transactions that are still to be resolved.
+    /// An upper bound on the number of transactions that remain to be executed.
     remaining_transactions: usize,
 }
 
@@ -138,7 +138,8 @@ impl From<ViewFault> for ResolveError {
 }
 
 impl Resolver<'_> {
-    /// Resolves a submission atomically. If a member is rejected, the effects of the earlier members are undone.
+    /// Executes a submission atomically. If one of its transactions is rejected, the effects of the earlier
+    /// transactions are undone.
     fn resolve_submission(
         &mut self,
         submission: &[(usize, &SequencedMember, &PreparedMember<'_>)],
@@ -202,8 +203,8 @@ impl Resolver<'_> {
         let mut claimed_keys = if settle_once { prepared.effects.settled.clone() } else { Vec::new() };
         claimed_keys.extend(prepared.effects.noted.iter().map(NoteId::index_key));
         self.remaining_transactions = self.remaining_transactions.saturating_sub(1);
-        // Skip this for the component's last transaction, whose outputs are never read or undone. Most components have
-        // only one transaction.
+        // Record the new outputs, settled terms and notes only if a later transaction could read or undo them. This
+        // saves work in the common case of a transaction without conflicts.
         if self.remaining_transactions > 0 {
             created.iter().for_each(|output| self.mark_unspent(output));
             self.claimed_keys.extend(claimed_keys.iter().map(|key| (*key, transaction)));
@@ -233,8 +234,8 @@ impl Resolver<'_> {
         Ok(())
     }
 
-    /// Consumes the inputs one after another, so that naming an output twice fails like any double spend.
-    /// If one input fails, the others are restored.
+    /// Consumes the inputs in order, so that an output that is listed twice fails as a double spend. Then checks the
+    /// reference inputs, terms and notes, and restores the inputs if any step fails.
     fn consume_inputs(
         &mut self,
         movements: &Movements,
@@ -279,8 +280,8 @@ impl Resolver<'_> {
             match self.state_of(lookup, *before)? {
                 OutputState::Unspent(location) => {
                     let output = LiveOutput { id: output, origin, place: location, contract: input.contract };
-                    // The injected bug leaves allocations unspent. It is compiled out without the `injected-bugs`
-                    // feature.
+                    // For fault testing, an injected bug can leave allocations unspent here. The bug exists only with
+                    // the `injected-bugs` feature.
                     let stays_unspent =
                         is_injected(InjectedBug::AllocationStays) && matches!(input.contract, Contract::Allocation(_));
                     if !stays_unspent {
@@ -349,7 +350,7 @@ impl Resolver<'_> {
         }
     }
 
-    /// Undoes the consumption of outputs, whether they came from the state or from this component.
+    /// Marks consumed outputs as unspent again, whether they were created before or during this batch.
     fn restore(&mut self, consumed: &[LiveOutput]) {
         for output in consumed {
             self.mark_unspent(output);
@@ -393,7 +394,7 @@ fn check_notes(claimed_keys: &IdMap<UniqueKey, TransactionId>, prepared: &Prepar
     Err(Rejection::NoteRepeated { note: index_to_u16(note), winner })
 }
 
-/// The state of an output when a transaction is resolved.
+/// Whether an output is unspent, spent or unknown when a transaction tries to use it.
 enum OutputState {
     Unspent(Place),
     SpentBy(TransactionId),

@@ -16,7 +16,8 @@ const BASE: i128 = 10_000_000_000_000_000_000;
 /// The maximum number of digits to parse, which is enough for a hundred billion times the largest quantity.
 const DIGITS_MAX: usize = 50;
 
-/// A signed number of minor units that may exceed 128 bits. Its encoding is part of the storage format of movements.
+/// A signed amount in an asset's minor units, which may exceed 128 bits. Its encoding is stored on disk and must not
+/// change.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MinorUnits {
     /// The high part. The value is `high * BASE + low`, where `0 <= low < BASE`.
@@ -32,9 +33,10 @@ impl MinorUnits {
         Self { high: high + low.div_euclid(BASE), low: low.rem_euclid(BASE) }
     }
 
-    /// The number, if it fits in 128 bits.
+    /// Converts the amount to an `i128`, or returns `None` if it does not fit.
     pub fn to_i128(self) -> Option<i128> {
-        // For a negative value, `high * BASE` can underflow even though the total fits.
+        // For a negative value, move one `BASE` between the two parts, because `high * BASE` can overflow even though
+        // the total fits.
         let borrowed = i128::from(self.high < 0);
         (self.high + borrowed).checked_mul(BASE)?.checked_add(self.low - borrowed * BASE)
     }
@@ -102,7 +104,7 @@ impl fmt::Display for MinorUnits {
     }
 }
 
-/// The compact storage encoding of [`MinorUnits`]. Most values are small, and every movement stores two.
+/// The storage encoding of [`MinorUnits`], which saves space for the common case of small values.
 #[derive(BorshSerialize, BorshDeserialize)]
 enum StoredUnits {
     Zero,
@@ -131,8 +133,7 @@ impl BorshDeserialize for MinorUnits {
     }
 }
 
-/// A party's balance of one asset, or a change in that balance. Its encoding is part of the storage format of
-/// movements.
+/// A party's balance of one asset, or a change in that balance. Its encoding is stored on disk and must not change.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct AssetBalance {
     /// The amount that is available to spend.
@@ -150,7 +151,8 @@ impl AssetBalance {
         Self { free: MinorUnits::ZERO, locked }
     }
 
-    /// The value of an output. An allocation that has expired by `now` counts as free.
+    /// Returns the balance that one output contributes. An allocation that has expired by `now` counts as free instead
+    /// of locked.
     #[must_use]
     pub fn from_contract(contract: &Contract, now: LogTime) -> Self {
         let units = contract.value().map(|(_, quantity)| quantity.into()).unwrap_or_default();

@@ -1,4 +1,5 @@
-//! Completes a batch's events, so that every change of any party's holdings belongs to exactly one event.
+//! Attributes every balance change in a batch to exactly one settlement event. Events are inferred for changes that
+//! have no reference or terms.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,20 +11,21 @@ use crate::effects::index_to_u16;
 use crate::view::LiveOutput;
 use crate::{AssetType, Contract, EventKind, Leg, LogTime, OutcomeRecord, Party, Quantity, Sequence, SettlementEvent};
 
-/// How an event was derived.
+/// Whether a settlement event was declared by its transaction or derived from balance changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EventSource {
     /// The transaction declares the event explicitly, through a reference or terms.
     Stated,
     /// A payment or issue without a reference, inferred from the parties' net changes.
     Inferred,
-    /// Supply was destroyed. The leg names the holder as both payer and receiver.
+    /// The event is a redemption, which reduces the asset's supply. Its leg lists the holder as both payer and
+    /// receiver.
     Redemption,
-    /// One party's change that cannot be attributed to a counterparty. It has no legs.
+    /// A change to one party's balance that cannot be attributed to a counterparty. The event has no legs.
     Other,
 }
 
-/// A change of a party's free funds, or of the funds that are locked until a certain time.
+/// A change to a party's free or locked balance of one asset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Change {
     /// The party whose balance changes.
@@ -41,7 +43,7 @@ pub struct Change {
 pub struct ChangeEvent {
     /// The settlement event. Within a transaction, derived events are numbered after the explicitly declared events.
     pub event: SettlementEvent,
-    /// How the event was derived.
+    /// Whether the event was declared by its transaction or derived from balance changes.
     pub source: EventSource,
     /// The parties that the event involves, in ascending order.
     pub parties: Vec<Party>,
@@ -53,7 +55,7 @@ impl EventSource {
     /// All variants of [`EventSource`].
     pub const ALL: [Self; 4] = [Self::Stated, Self::Inferred, Self::Redemption, Self::Other];
 
-    /// The name on the wire.
+    /// Returns the event source's name in the wire format, such as `"inferred"`.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -66,7 +68,7 @@ impl EventSource {
 }
 
 impl Change {
-    /// The effect on a balance that is read at `now`.
+    /// Returns this change as free and locked amounts at time `now`. Funds whose lock has expired count as free.
     #[must_use]
     pub fn balance_change_at(&self, now: LogTime) -> AssetBalance {
         if self.locked_until > Some(now) {
@@ -107,8 +109,8 @@ impl ChangeEvent {
     }
 }
 
-/// Derives all events of a batch, in order. `created` holds the new outputs that the batch left unspent, and `stated`
-/// holds the events that its transactions declare.
+/// Returns all events of a batch with their balance changes, in log order. `created` lists the new outputs that the
+/// batch left unspent, and `stated` lists the events that its transactions declare explicitly.
 pub fn derive_change_events(
     records: &[OutcomeRecord],
     created: &[LiveOutput],
@@ -142,8 +144,8 @@ pub fn derive_change_events(
     events
 }
 
-/// Whether `payment` only supplies the reference for the redemption `next`. A reference can label only a payment, so an
-/// issuer pays itself under the reference and redeems that amount in the next transaction.
+/// Whether `payment` exists only to attach a reference to the redemption `next`. A redemption cannot carry a reference,
+/// so the issuer first pays itself with the reference and then redeems that amount in the next transaction.
 fn labels_redemption(payment: &ChangeEvent, next: &ChangeEvent) -> bool {
     (payment.source, payment.event.kind, next.source) == (EventSource::Stated, EventKind::Paid, EventSource::Redemption)
         && payment.event.sequence.plus(1) == next.event.sequence
@@ -155,8 +157,9 @@ struct TransactionEffect<'a> {
     /// For each party, the effect on its outputs and the events that involve it.
     parties: BTreeMap<Party, (PartyEffect, Vec<&'a SettlementEvent>)>,
     events: Vec<&'a SettlementEvent>,
-    /// The assets of allocations that are refunded to a party other than the payer. No payment to that party is
-    /// inferred, because the allocation can still settle.
+    /// The assets for which payments must not be inferred from balance changes. An asset is excluded if one of its
+    /// allocations is refundable to someone other than the payer. That looks like a payment, but the allocation may
+    /// settle instead of being refunded.
     conditional_assets: BTreeSet<AssetType>,
 }
 

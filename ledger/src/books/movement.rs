@@ -14,11 +14,11 @@ pub type EventContent<'a> = (EventKind, Option<TermsId>, &'a [Leg]);
 pub enum MovementCause {
     /// A payment with a reference.
     Payment,
-    /// An issue with a reference.
+    /// An issuance of new supply that has a reference.
     Issue,
     /// A leg of settled terms.
     Swap,
-    /// Funds were locked to terms.
+    /// Funds were locked in an allocation for proposed terms.
     Lock,
     /// Locked funds were returned.
     Unlock,
@@ -64,7 +64,8 @@ impl PartyEffect {
         add_to_balance(&mut self.change, contract.asset(), if is_created { value } else { -value });
     }
 
-    /// Splits the effect into movements that add up to it. `events` holds the known events that involve `party`.
+    /// Splits the party's net balance change into individual movements, each with a cause. `events` lists the known
+    /// events that involve `party`.
     #[must_use]
     pub fn into_movements(
         mut self,
@@ -86,7 +87,8 @@ impl PartyEffect {
         for (index, event) in events.iter().enumerate() {
             self.add_legs(index, *event, party, &mut movements);
         }
-        // Without the event, a refunded allocation cannot be distinguished from a settled allocation.
+        // Report a consumed allocation that funded no leg as a refund only if its event is known or `events` is
+        // complete. Otherwise the allocation may have settled in an event that is missing.
         let returned =
             self.consumed_allocations.iter().filter(|funds| has_all_events || by_terms.contains_key(&funds.terms));
         movements.extend(returned.map(|funds| allocation_movement(MovementCause::Unlock, funds)));
@@ -102,8 +104,8 @@ impl PartyEffect {
         movements
     }
 
-    /// Adds a movement for each leg of an event that the party paid or received. An allocation that funded a leg is
-    /// removed from `consumed_allocations`.
+    /// Appends a balance movement for each leg of the event that `party` paid or received. If an allocation funded the
+    /// leg, removes it from `consumed_allocations`.
     fn add_legs(
         &mut self,
         index: usize,

@@ -15,13 +15,13 @@ use lz4_flex::block::{compress_into, decompress_into, get_maximum_output_size};
 use super::BundleFault;
 use crate::limits::Limits;
 
-/// The first byte of a packed bundle.
+/// The version byte that starts a compressed bundle.
 const VERSION: u8 = 2;
 const _: () = assert!(VERSION != super::VERSION, "the first byte tells packed bundles from others");
-/// The size of the header in bytes: one for the version and four for the length.
+/// The size of a compressed bundle's header: one version byte and four length bytes.
 const HEADER_BYTES: usize = 5;
 
-/// Packs a bundle; `None` if that would not make it shorter.
+/// Compresses a bundle with LZ4, or returns `None` if the result would not be smaller.
 #[must_use]
 pub fn pack(bundle: &[u8]) -> Option<Vec<u8>> {
     let [first, second, third, fourth] = u32::try_from(bundle.len()).ok()?.to_le_bytes();
@@ -30,27 +30,27 @@ pub fn pack(bundle: &[u8]) -> Option<Vec<u8>> {
     *header = [VERSION, first, second, third, fourth];
     let length = compress_into(bundle, block).ok()?.saturating_add(HEADER_BYTES);
     packed.truncate(length);
-    // The packed bundle is long-lived, and the buffer was sized for the worst case.
+    // Release the spare capacity, because the buffer was sized for the worst case and is long-lived.
     packed.shrink_to_fit();
     (length < bundle.len()).then_some(packed)
 }
 
-/// True for a packed bundle.
+/// Whether `bytes` start with the version byte of a compressed bundle.
 #[must_use]
 pub const fn is_packed(bytes: &[u8]) -> bool {
     matches!(bytes, [VERSION, ..])
 }
 
-/// The length of the unpacked bundle, whether or not `bytes` are packed.
+/// Returns the bundle's uncompressed size in bytes, whether or not `bytes` is compressed.
 #[must_use]
 pub fn unpacked_bytes(bytes: &[u8]) -> usize {
     parse_header(bytes).map_or(bytes.len(), |(length, _)| length)
 }
 
-/// The unpacked bundle, whether or not `bytes` are packed.
+/// Decompresses a packed bundle. An uncompressed bundle is returned unchanged.
 ///
 /// # Errors
-/// If the packed form is invalid, or the bundle exceeds the limits.
+/// Fails if the compressed data is invalid, or the bundle exceeds the limits.
 pub fn unpack<'a>(bytes: &'a [u8], limits: &Limits) -> Result<Cow<'a, [u8]>, BundleFault> {
     let Some((length, block)) = parse_header(bytes) else {
         return if is_packed(bytes) { Err(CORRUPT) } else { Ok(Cow::Borrowed(bytes)) };
@@ -68,7 +68,8 @@ pub fn unpack<'a>(bytes: &'a [u8], limits: &Limits) -> Result<Cow<'a, [u8]>, Bun
 
 const CORRUPT: BundleFault = BundleFault::Malformed("the packed bundle cannot be unpacked");
 
-/// The length of the unpacked bundle, and the LZ4 block; `None` if `bytes` are not packed.
+/// Splits a compressed bundle into its uncompressed length and its LZ4 block. Returns `None` if `bytes` is not a
+/// compressed bundle.
 fn parse_header(bytes: &[u8]) -> Option<(usize, &[u8])> {
     let ([VERSION, length @ ..], block) = bytes.split_first_chunk::<HEADER_BYTES>()? else { return None };
     Some((usize::try_from(u32::from_le_bytes(*length)).ok()?, block))
@@ -110,7 +111,8 @@ mod tests {
 
     #[test]
     fn the_packed_format_is_fixed() {
-        // three literals, then twelve bytes that repeat them, then the five literals with which an LZ4 block has to end
+        // The LZ4 block contains three literals, a twelve-byte match that repeats them, and the five trailing literals
+        // that LZ4 requires.
         let packed = [2, 20, 0, 0, 0, 0x38, 1, 2, 3, 3, 0, 0x50, 4, 5, 6, 7, 8];
         let bundle = [1, 2, 3, 1, 2, 3, 1, 2, 3, 1, 2, 3, 1, 2, 3, 4, 5, 6, 7, 8];
         assert_eq!(unpacked(&packed), Ok(bundle.to_vec()));

@@ -33,7 +33,7 @@ pub(super) fn check(command: &Command, signers: &[Party]) -> Result<(), Rejectio
     if enough_legs && legs_are_valid { Ok(()) } else { Err(Rejection::CommandMalformed {}) }
 }
 
-/// The payments of a command.
+/// Returns the payments that a command makes, as legs.
 pub(crate) fn command_legs(command: &Command) -> Vec<Leg> {
     match command {
         Command::Transfer { asset, from, to, quantity } => {

@@ -36,7 +36,8 @@ pub(super) fn check_not_empty(movements: &Movements) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Checks the stateless rules that come after the signer checks. `id` is the transaction's id.
+/// Checks the stateless rules for a transaction's inputs, outputs, terms and supply changes. The caller must have
+/// checked the count limits and the signer list first. `id` is the transaction's id.
 pub(super) fn check(movements: &Movements, body: &Body, id: &TransactionId) -> Result<(), Rejection> {
     let Body { signers, notes, .. } = body;
     let context = MovementsContext { movements, signers, notes, terms: RevealedTerms::from_movements(movements, id) };
@@ -99,7 +100,8 @@ impl<'a> RevealedTerms<'a> {
 /// Quantities by party and asset; `None` if a sum does not fit in 128 bits.
 type PartySums = BTreeMap<(Party, AssetType), Option<Quantity>>;
 
-/// A transaction's movements, with data that several rules need.
+/// The data that the stateless rules need for a transaction with explicit inputs and outputs: its content, signers,
+/// notes and terms.
 struct MovementsContext<'a> {
     movements: &'a Movements,
     signers: &'a [Party],
@@ -108,8 +110,8 @@ struct MovementsContext<'a> {
 }
 
 impl MovementsContext<'_> {
-    /// Rejects a transaction that lists an input or reference twice. It compares origins instead of ids, because two
-    /// contracts with the same origin cannot both exist.
+    /// Rejects a transaction that lists an input or reference input twice. Inputs are compared by creating transaction
+    /// and output index instead of by id, because that pair identifies at most one real output.
     fn inputs_are_distinct(&self) -> Result<(), Rejection> {
         let inputs = self.movements.inputs.iter().map(|input| (input.origin, &input.contract));
         let references = self.movements.references.iter().map(|reference| (reference.origin, &reference.contract));
@@ -282,7 +284,8 @@ impl MovementsContext<'_> {
         Err(Rejection::MissingSigner { party: *party, part, index: index(position) })
     }
 
-    /// Each leg of settled terms needs one allocation, or else its payer's signature on this transaction.
+    /// Checks that each leg of the settled terms is funded by exactly one allocation, or that its payer signed this
+    /// transaction.
     fn legs_are_funded_once(&self) -> Result<(), Rejection> {
         let mut funded = vec![false; self.terms.leg_count];
         for input in &self.movements.inputs {
@@ -315,9 +318,9 @@ impl MovementsContext<'_> {
         })
     }
 
-    /// Checks that every party that did not sign receives the sum of what settled legs, refunded allocations and
-    /// referenced payments owe it, so that no output counts twice. Signers are exempt, because they agreed to the whole
-    /// transaction.
+    /// Checks that each party that did not sign is paid at least what it is owed from settled legs, refunds and
+    /// payments with a reference. The amounts are summed, so that one output cannot satisfy two obligations. Signers
+    /// are exempt, because they agreed to the whole transaction.
     fn non_signers_are_paid(&self) -> Result<(), Rejection> {
         let mut due = PartySums::default();
         for (_, _, leg) in self.settled_legs() {

@@ -18,7 +18,8 @@ pub(super) fn check(body: &Body) -> Result<(), Rejection> {
             Note::Description(description) => description.decimals <= DECIMALS_MAX,
         };
         let is_signed = body.signers.binary_search(&note.author()).is_ok();
-        // a transfer makes one payment, which must not count as several
+        // Allow only one note on a transfer command, so that its single payment cannot be reported under several
+        // references.
         let is_second_payment = position > 0 && matches!(body.intent, Intent::Command(Command::Transfer { .. }));
         if position >= NOTES_MAX || !is_valid || !is_signed || is_second_payment || !seen_ids.insert(note.id()) {
             return Err(Rejection::NoteInvalid { note: index(position) });

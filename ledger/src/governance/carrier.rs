@@ -11,8 +11,8 @@ use crate::change::DecodedChange;
 use crate::entry::ConfigurationChange;
 use crate::identifier::{Party, canonical_bytes};
 
-/// The prefix of the first pseudo-key, which identifies an encoded signed change. Its last byte is the encoding
-/// version.
+/// The prefix that marks the key list of a `RemoveProvers` change as an encoded governor-signed change. Its last byte
+/// is the encoding version.
 const TAG: &[u8; 16] = b"seriatim change1";
 
 impl SignedChange {

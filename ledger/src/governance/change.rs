@@ -15,8 +15,8 @@ use crate::signature::{Signature, SignatureClaim, SigningKey, message};
 /// The maximum number of signatures on a change, which allows for all old and all new governors.
 pub const SIGNATURES_MAX: usize = 2 * super::KEYS_MAX;
 
-/// A settings change for governors to sign. If `before` equals `after`, its only effect is to invalidate all other
-/// prepared changes.
+/// A settings change for governors to sign. A change with identical `before` and `after` settings only advances the
+/// epoch, which invalidates all other prepared changes.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 #[non_exhaustive]
 pub struct GovernedChange {
@@ -26,8 +26,8 @@ pub struct GovernedChange {
     pub group: u16,
     /// The only epoch in which the change can take effect. Applying the change starts the next epoch.
     pub epoch: u64,
-    /// The time at which the change was prepared. Replicas do not validate it. It orders changes across a restore,
-    /// which rolls the epoch back.
+    /// The time at which the change was prepared, which replicas do not validate. The time is used to order changes
+    /// across a restore, because a restore rolls the epoch back.
     pub prepared_at: LogTime,
     /// The settings before the change.
     pub before: GovernedSettings,
@@ -55,7 +55,7 @@ impl RestorePoint {
     }
 }
 
-/// A change with the signatures collected so far. Nothing is verified yet.
+/// A settings change with the governors' signatures collected so far. The signatures have not been verified.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 #[non_exhaustive]
 pub struct SignedChange {
@@ -122,8 +122,8 @@ pub enum ChangeFault {
 }
 
 impl GovernedChange {
-    /// Creates a change with the current settings, whose [`Self::after`] the caller then edits. If a restore is
-    /// pending, the change approves it.
+    /// Creates a no-op change from the ledger's current settings. The caller then edits [`Self::after`]. If a restore
+    /// is pending, the change also approves it.
     #[must_use]
     pub fn prepare(status: &GovernanceStatus, prepared_at: LogTime) -> Self {
         let Head { cluster, group, epoch, .. } = status.head;
@@ -143,7 +143,7 @@ impl GovernedChange {
         message(b"seriatim sign gv", self.hash().as_bytes())
     }
 
-    /// The change without any signature.
+    /// Wraps the change in a [`SignedChange`] that has no signatures yet.
     #[must_use]
     pub const fn unsigned(self) -> SignedChange {
         SignedChange { change: self, signatures: BTreeMap::new() }

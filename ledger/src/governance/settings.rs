@@ -14,14 +14,14 @@ use crate::setting::Setting;
 /// The maximum number of governors, voters, validators or provers. The limit keeps a change small enough to review and
 /// to replicate.
 pub const KEYS_MAX: usize = 256;
-/// The bit in the encoded protocol byte that marks a private ledger. Public ledgers thus keep the protocol 8 encoding,
-/// which protocol 8 binaries need in order to read the change that raises the protocol.
+/// The flag bit that marks a private ledger in the encoded protocol version byte. Using a spare bit leaves the encoding
+/// of public ledgers unchanged, so protocol 8 binaries can still read the change that raises the protocol.
 const PRIVATE_BIT: u8 = 0x80;
-/// This setting is encoded as an additional prover key, for which nobody can sign. Clients of earlier releases can therefore still
-/// verify the signed changes, which their trust files follow.
+/// The setting that allows unattested batches to be pruned. It is encoded as a dummy prover key, so that older clients
+/// can still verify signed changes and update their trust files.
 const PRUNE_UNATTESTED: Setting = Setting::PruneUnattested(true);
 
-/// Keys, and how many of them have to sign.
+/// An m-of-n signature requirement: a set of keys, and the number of them that must sign.
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 #[non_exhaustive]
 pub struct Quorum {
@@ -43,7 +43,7 @@ impl Quorum {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GovernedSettings {
-    /// The incarnation of the cluster that may continue the ledger.
+    /// The incarnation id of the only cluster that is authorised to run the ledger.
     pub incarnation: [u8; 16],
     /// The governors' quorum. On an ungoverned ledger it has no keys and requires 0 signatures.
     pub governors: Quorum,
@@ -51,7 +51,7 @@ pub struct GovernedSettings {
     pub voters: BTreeMap<u64, Party>,
     /// The validator keys, and the number of certificates that a bundle needs.
     pub validators: Quorum,
-    /// The provers, and how many have to agree.
+    /// The prover keys, and the number of provers that must agree on a batch.
     pub provers: Quorum,
     /// The history retention period in milliseconds of log time, or `None` to retain history indefinitely.
     pub keep_history_ms: Option<u64>,
@@ -76,7 +76,8 @@ impl BorshSerialize for GovernedSettings {
             self;
         let mut provers = provers.clone();
         provers.keys.extend(self.prunes_unattested.then(|| PRUNE_UNATTESTED.pseudo_key()));
-        // The settings of protocol 12 are encoded as validator keys, which do not affect an earlier release's trust fingerprint.
+        // Encode the archive and proof gap settings (added in protocol 12) as dummy validator keys. This does not
+        // affect the trust file fingerprint that older releases compute, which excludes validator keys.
         let mut validators = validators.clone();
         validators.keys.extend(self.waits_for_archive.then(|| Setting::PruneUnarchived(false).pseudo_key()));
         validators.keys.extend(Setting::acknowledgements(&self.acknowledged_gaps).map(|setting| setting.pseudo_key()));
@@ -171,7 +172,8 @@ impl GovernedSettings {
     /// signed.
     #[must_use]
     pub fn stolen_keys_needed(&self) -> u16 {
-        // Two node keys always suffice: one node sends a forged snapshot, and the other co-signs it.
+        // Cap the result at 2, because two stolen node keys always suffice: one node sends a forged snapshot, and the
+        // other co-signs it.
         if self.has_governors() { self.governors.required.min(self.validators.required).min(2) } else { 1 }
     }
 
@@ -183,7 +185,7 @@ impl GovernedSettings {
         let quorums = [
             ("governors", &self.governors, self.governors.keys.len()),
             ("validators", &self.validators, self.validators.keys.len()),
-            // a ledger works without provers
+            // Accept a threshold of 1 even with no prover keys, because provers are optional.
             ("provers", &self.provers, self.provers.keys.len().max(1)),
         ];
         for (kind, Quorum { required, keys }, available) in quorums {

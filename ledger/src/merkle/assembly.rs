@@ -14,18 +14,20 @@ use crate::Hash;
 /// The roots of complete subtrees.
 pub type SubtreeHashes = BTreeMap<Subtree, Hash>;
 
-/// The tree nodes whose hashes make up a proof, each given by its leaves.
+/// The list of tree nodes whose hashes form a Merkle proof. Each node is identified by the range of leaves that it
+/// covers.
 #[derive(Debug, Clone)]
 pub struct ProofPlan(Vec<Range<u64>>);
 
 impl ProofPlan {
-    /// The inclusion proof of a leaf; `None` if the tree does not have it.
+    /// Plans the inclusion proof of leaf `index` in a tree of `size` leaves. Returns `None` if `index` is out of range.
     #[must_use]
     pub fn inclusion(index: u64, size: u64) -> Option<Self> {
         (index < size).then(|| Self(inclusion_path(index, size).into_iter().map(|it| it.leaves).collect()))
     }
 
-    /// The consistency proof of two trees, followed by the old root and the new root; `None` if the old tree is larger.
+    /// Plans the consistency proof between two tree sizes, with the old and new roots appended. Returns `None` if
+    /// `old_size` exceeds `new_size`.
     #[must_use]
     pub fn consistency(old_size: u64, new_size: u64) -> Option<Self> {
         let path = (1..=new_size).contains(&old_size).then(|| consistency_path(old_size, new_size));
@@ -34,13 +36,13 @@ impl ProofPlan {
         (old_size <= new_size).then(|| Self(nodes.chain([0..old_size, 0..new_size]).collect()))
     }
 
-    /// The subtrees that [`Self::assemble`] needs.
+    /// Returns the subtrees whose root hashes [`Self::assemble`] needs to build the proof.
     #[must_use]
     pub fn subtrees(&self) -> BTreeSet<Subtree> {
         self.0.iter().cloned().flat_map(complete_subtrees).collect()
     }
 
-    /// The proof's hashes; `None` if a subtree is missing.
+    /// Computes the proof's hashes, or returns `None` if `hashes` is missing a required subtree.
     #[must_use]
     pub fn assemble(&self, hashes: &SubtreeHashes) -> Option<Vec<Hash>> {
         let node = |leaves: &Range<u64>| {
@@ -51,19 +53,20 @@ impl ProofPlan {
     }
 }
 
-/// The subtrees that make up the frontier of a tree.
+/// Returns the largest complete subtrees (peaks) that together cover a tree of `size` leaves, from left to right.
 pub fn peaks(size: u64) -> impl Iterator<Item = Subtree> {
     complete_subtrees(0..size)
 }
 
-/// The frontier of a tree; `None` if one of its [`peaks`] is missing.
+/// Builds the [`MerkleFrontier`] of a tree of `size` leaves, or returns `None` if `hashes` is missing one of the
+/// subtrees that [`peaks`] lists.
 #[must_use]
 pub fn frontier(size: u64, hashes: &SubtreeHashes) -> Option<MerkleFrontier> {
     Some(MerkleFrontier::from_peaks(size, roots(0..size, hashes)?))
 }
 
-/// Appends leaves to a frontier. Calls `on_subtree` for each existing peak, and for every subtree that a new leaf
-/// completes.
+/// Appends leaves to a Merkle frontier. Calls `on_subtree` for each complete subtree already in the frontier, and for
+/// each subtree that a new leaf completes.
 pub fn extend(
     frontier: &mut MerkleFrontier,
     leaves: impl Iterator<Item = Hash>,

@@ -1,4 +1,4 @@
-//! The right edge of the tree: enough to append leaves and to compute the root, whatever the size.
+//! The Merkle frontier: the hashes along the tree's right edge, which suffice to append leaves and compute the root.
 
 use std::io;
 
@@ -60,8 +60,8 @@ impl MerkleFrontier {
         }
     }
 
-    /// Appends one leaf and reports the height and hash of each subtree that it completes, lowest first. The first one is
-    /// the leaf itself, with height 0.
+    /// Appends one leaf, and calls `on_subtree` with the height and hash of each subtree that the leaf completes. The
+    /// calls are in order of height, starting with the leaf itself at height 0.
     pub(super) fn append_with_callback(&mut self, leaf: Hash, mut on_subtree: impl FnMut(u32, Hash)) {
         assert!(self.size < LEAVES_MAX, "the log is full");
         on_subtree(0, leaf);
@@ -80,7 +80,7 @@ impl MerkleFrontier {
         );
     }
 
-    /// The peaks, left to right.
+    /// Returns the root hashes of the largest complete subtrees, from left to right.
     pub(super) fn peaks(&self) -> &[Hash] {
         &self.peaks
     }

@@ -41,7 +41,8 @@ impl MerkleLog {
         self.frontier.root()
     }
 
-    /// The right edge of the tree, for readers that follow the log without its tiles.
+    /// Returns the Merkle frontier (the hashes along the tree's right edge), with which a reader can append leaves and
+    /// compute roots without the stored tree.
     #[must_use]
     pub fn frontier(&self) -> &MerkleFrontier {
         &self.frontier
@@ -80,7 +81,7 @@ impl MerkleLog {
         (id.index == tile_index(id.level, self.size())).then_some(hashes)
     }
 
-    /// Whether the frontier and the partial tiles agree.
+    /// Whether the Merkle frontier matches the hashes in the partially filled tiles.
     fn is_consistent(&self) -> bool {
         let bytes = self.size().to_le_bytes();
         let digits = bytes.iter().rposition(|digit| *digit != 0).map_or(0, |last| last.saturating_add(1));
@@ -110,13 +111,14 @@ impl BorshDeserialize for MerkleLog {
     }
 }
 
-/// The index of the tile above leaf `position` in a level.
+/// Returns the index of the tile at `level` that covers the leaf at `position`.
 fn tile_index(level: u8, position: u64) -> u64 {
     let height = u32::from(level).saturating_add(1).saturating_mul(TILE_HEIGHT);
     position.checked_shr(height).unwrap_or(0)
 }
 
-/// Adds the node above leaf `position` to its level's partial tile. Returns the tile if it is now complete.
+/// Appends `hash` to the partial tile at `level` that covers the leaf at `position`. Returns the encoded tile if it is
+/// now complete.
 fn push(partial_tiles: &mut Vec<Vec<Hash>>, level: u8, position: u64, hash: Hash) -> Option<(TileId, Vec<u8>)> {
     let level_index = usize::from(level);
     if partial_tiles.len() == level_index {

@@ -1,18 +1,18 @@
-//! Verification of proofs. It needs no log and no tiles, and does not trust the author of the proof.
+//! Verifies untrusted Merkle inclusion and consistency proofs, without access to the log.
 
 use super::shape::{Side, consistency_path, inclusion_path};
 use super::{empty_root, node_hash};
 use crate::Hash;
 
-/// Why a proof does not prove its claim.
+/// The reason why a Merkle proof fails verification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProofFault {
-    /// The tree has no such leaf.
+    /// The leaf index is outside the tree.
     #[error("leaf {index} cannot be in a tree of {size} leaves")]
     IndexOutOfRange {
-        /// The claimed leaf.
+        /// The index of the leaf whose inclusion was to be proved.
         index: u64,
-        /// The claimed size.
+        /// The number of leaves in the tree.
         size: u64,
     },
     /// The older tree is larger than the newer one.
@@ -23,7 +23,7 @@ pub enum ProofFault {
         /// The claimed size of the newer tree.
         new_size: u64,
     },
-    /// The proof has the wrong length for its claim.
+    /// The proof has the wrong number of hashes.
     #[error("the proof has {found} hashes instead of {expected}")]
     Length {
         /// The number of hashes that the proof should have.
@@ -31,21 +31,22 @@ pub enum ProofFault {
         /// The number of hashes that the proof has.
         found: usize,
     },
-    /// The proof does not lead to the root; for two trees, to the root of the newer one.
+    /// The root computed from the proof differs from the expected root. For a consistency proof, this is the newer
+    /// tree's root.
     #[error("the proof yields a different root")]
     Root,
-    /// The proof does not lead to the root of the older tree.
+    /// The root computed from the consistency proof differs from the older tree's root.
     #[error("the proof yields a different old root")]
     OldRoot,
 }
 
-/// Checks that the tree with `size` leaves and this root has this leaf hash at `index` (RFC 6962, 2.1.1).
+/// Verifies that `leaf_hash` is at `index` in the tree with the given `size` and `root` (RFC 6962, section 2.1.1).
 ///
 /// `size` and `root` must come from one trusted head, because a root alone does not commit to a size.
 ///
 /// # Errors
 ///
-/// The first fault that applies, in the order of [`ProofFault`].
+/// Returns the first applicable fault, in the declaration order of [`ProofFault`].
 pub fn verify_inclusion(
     leaf_hash: &Hash,
     index: u64,
@@ -65,12 +66,12 @@ pub fn verify_inclusion(
     check_root(&computed, root, ProofFault::Root)
 }
 
-/// Checks that the tree of `new_size` leaves begins with the `old_size` leaves under `old_root` (RFC 6962,
-/// 2.1.2). Every tree extends the empty one, so for `old_size` 0 the root of a larger tree is not checked.
+/// Verifies that the old tree is a prefix of the new tree (RFC 6962, section 2.1.2). If `old_size` is 0, the root of a
+/// non-empty new tree is not checked, because every tree extends the empty tree.
 ///
 /// # Errors
 ///
-/// The first fault that applies, in the order of [`ProofFault`].
+/// Returns the first applicable fault, in the declaration order of [`ProofFault`].
 pub fn verify_consistency(
     old_size: u64,
     old_root: &Hash,

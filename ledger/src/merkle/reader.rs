@@ -9,13 +9,13 @@ use super::tile::{self, TILE_HEIGHT, TileId, TileNodes, TileSource, level_of};
 use super::{MerkleLog, empty_root, node_hash};
 use crate::Hash;
 
-/// Why the log's history could not be read.
+/// The reason why a root or proof could not be read from the Merkle log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LogFault<E> {
-    /// The requested tree is larger than the log. It may exist later.
+    /// The requested tree size exceeds the log's current size. The request may succeed once the log has grown.
     #[error("a tree of {requested} leaves was requested, but the log has {size}")]
     SizeOutOfRange {
-        /// The requested size.
+        /// The requested tree size, in leaves.
         requested: u64,
         /// The log's size.
         size: u64,
@@ -23,7 +23,7 @@ pub enum LogFault<E> {
     /// The requested leaf is not in the requested tree.
     #[error("leaf {index} was requested from a tree of {size} leaves")]
     IndexOutOfRange {
-        /// The requested leaf.
+        /// The index of the requested leaf.
         index: u64,
         /// The size of the requested tree.
         size: u64,
@@ -57,8 +57,8 @@ pub struct LogReader<'a, S> {
 }
 
 impl MerkleLog {
-    /// Reads this log's history from its tiles. Use one reader for several proofs: it reads and hashes
-    /// each tile once.
+    /// Returns a reader that computes roots and proofs from this log's stored tiles. Reuse one reader for several
+    /// proofs, because it loads and hashes each tile only once.
     #[must_use]
     pub fn reader<'a, S: TileSource>(&'a self, source: &'a S) -> LogReader<'a, S> {
         LogReader::new(self, source)
@@ -68,7 +68,7 @@ impl MerkleLog {
     ///
     /// # Errors
     ///
-    /// If `tree_size` is beyond the log, `index` beyond `tree_size`, or a tile cannot be read.
+    /// Fails if `tree_size` exceeds the log's size, `index` is outside the tree, or a tile cannot be read.
     pub fn inclusion_proof<S: TileSource>(
         &self,
         source: &S,
@@ -82,7 +82,7 @@ impl MerkleLog {
     ///
     /// # Errors
     ///
-    /// If `new_size` is beyond the log, `old_size` beyond `new_size`, or a tile cannot be read.
+    /// Fails if `new_size` exceeds the log's size, `old_size` exceeds `new_size`, or a tile cannot be read.
     pub fn consistency_proof<S: TileSource>(
         &self,
         source: &S,
@@ -96,7 +96,7 @@ impl MerkleLog {
     ///
     /// # Errors
     ///
-    /// If `tree_size` is beyond the log or a tile cannot be read.
+    /// Fails if `tree_size` exceeds the log's size, or a tile cannot be read.
     pub fn root_at<S: TileSource>(&self, source: &S, tree_size: u64) -> Result<Hash, LogFault<S::Error>> {
         self.reader(source).root_at(tree_size)
     }
@@ -111,7 +111,7 @@ impl<'a, S: TileSource> LogReader<'a, S> {
     ///
     /// # Errors
     ///
-    /// If `tree_size` is beyond the log, `index` beyond `tree_size`, or a tile cannot be read.
+    /// Fails if `tree_size` exceeds the log's size, `index` is outside the tree, or a tile cannot be read.
     pub fn inclusion_proof(&mut self, index: u64, tree_size: u64) -> Result<Vec<Hash>, LogFault<S::Error>> {
         self.check_size(tree_size)?;
         if index >= tree_size {
@@ -126,7 +126,7 @@ impl<'a, S: TileSource> LogReader<'a, S> {
     ///
     /// # Errors
     ///
-    /// If `new_size` is beyond the log, `old_size` beyond `new_size`, or a tile cannot be read.
+    /// Fails if `new_size` exceeds the log's size, `old_size` exceeds `new_size`, or a tile cannot be read.
     pub fn consistency_proof(&mut self, old_size: u64, new_size: u64) -> Result<Vec<Hash>, LogFault<S::Error>> {
         self.check_size(new_size)?;
         if old_size > new_size {
@@ -144,7 +144,7 @@ impl<'a, S: TileSource> LogReader<'a, S> {
     ///
     /// # Errors
     ///
-    /// If `tree_size` is beyond the log or a tile cannot be read.
+    /// Fails if `tree_size` exceeds the log's size, or a tile cannot be read.
     pub fn root_at(&mut self, tree_size: u64) -> Result<Hash, LogFault<S::Error>> {
         self.check_size(tree_size)?;
         if tree_size == 0 {
@@ -157,7 +157,7 @@ impl<'a, S: TileSource> LogReader<'a, S> {
     ///
     /// # Errors
     ///
-    /// If the subtree reaches beyond the log or a tile cannot be read.
+    /// Fails if the subtree extends beyond the end of the log, or a tile cannot be read.
     #[doc(hidden)]
     pub fn subtree_root(&mut self, subtree: Subtree) -> Result<Hash, LogFault<S::Error>> {
         self.check_size(subtree.leaves().map_or(u64::MAX, |leaves| leaves.end))?;
@@ -172,7 +172,7 @@ impl<'a, S: TileSource> LogReader<'a, S> {
         Ok(())
     }
 
-    /// The hash of the node over these leaves, which must not be empty.
+    /// Computes the hash of the tree node that covers `leaves`. The range must not be empty.
     fn range_hash(&mut self, leaves: Range<u64>) -> Result<Hash, LogFault<S::Error>> {
         let subtrees: Vec<Subtree> = complete_subtrees(leaves).collect();
         let mut right_to_left = subtrees.into_iter().rev();
@@ -202,13 +202,13 @@ impl<'a, S: TileSource> LogReader<'a, S> {
         let stored = stored.ok_or(LogFault::TileMissing(id))?;
         let hashes = tile::decode(stored.as_ref()).ok_or(LogFault::TileCorrupt(id))?;
         let tile = TileNodes::new(hashes);
-        // The level above holds this tile's root, and the top of that chain is in the log itself. Nearly
-        // every path needs those tiles anyway, so this check costs one hash.
+        // Verify the tile's root against its parent tile, which is verified in turn up to the in-memory log. Most
+        // proofs need the parent tiles anyway, so the check costs only one hash.
         if tile.root() == Some(self.subtree_hash(root_of(id))?) { Ok(tile) } else { Err(LogFault::TileCorrupt(id)) }
     }
 }
 
-/// The tile that holds the root of a subtree, or the hashes from which the root is computed.
+/// Returns the id of the Merkle tile from which the root of `subtree` can be read or computed.
 fn tile_of(subtree: Subtree) -> TileId {
     let level = level_of(subtree.height);
     let tile_height = root_of(TileId { level, index: 0 }).height;
@@ -216,7 +216,7 @@ fn tile_of(subtree: Subtree) -> TileId {
     TileId { level, index: subtree.index.checked_shr(above).expect("a tile spans eight heights") }
 }
 
-/// The root of a complete tile.
+/// Returns the subtree that a complete Merkle tile covers.
 fn root_of(id: TileId) -> Subtree {
     let height = u32::from(id.level).saturating_add(1).saturating_mul(TILE_HEIGHT);
     Subtree { height, index: id.index }

@@ -1,7 +1,7 @@
 //! The positions of the nodes in a tree of a given size: pure arithmetic on leaf ranges, no hashes.
 //!
-//! Proofs are made and verified along the same paths, so each path is defined only once, after
-//! the recursions of RFC 6962 (2.1.1 `PATH`, 2.1.2 `SUBPROOF`).
+//! Proof generation and verification share these path functions, which follow RFC 6962 (`PATH` in section 2.1.1 and
+//! `SUBPROOF` in section 2.1.2).
 
 use std::iter;
 use std::ops::Range;
@@ -16,7 +16,7 @@ pub struct Subtree {
 }
 
 impl Subtree {
-    /// The subtree's leaves; `None` if no tree is that large.
+    /// Returns the range of leaf indices that the subtree covers, or `None` if the range overflows `u64`.
     #[must_use]
     pub fn leaves(self) -> Option<Range<u64>> {
         let length = 1_u64.checked_shl(self.height)?;
@@ -32,7 +32,7 @@ pub(super) enum Side {
     Right,
 }
 
-/// A node next to the path. Proofs contain its hash.
+/// The sibling of a node on the path to the root. A Merkle proof contains the hash of each sibling.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Sibling {
     pub(super) side: Side,
@@ -42,15 +42,15 @@ pub(super) struct Sibling {
 /// The nodes of a consistency proof, in the proof's order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ConsistencyPath {
-    /// The last complete subtree of the old tree. Absent if it is the whole old tree, because the verifier
-    /// has that root.
+    /// The leaf range of the old tree's last complete subtree, whose hash comes first in the proof. `None` if that
+    /// subtree is the whole old tree, because the verifier already knows the old root.
     pub(super) seed: Option<Range<u64>>,
-    /// The siblings from that subtree up to the root of the new tree.
+    /// The siblings on the path from the old tree's last complete subtree to the root of the new tree.
     pub(super) siblings: Vec<Sibling>,
 }
 
-/// The complete subtrees that make up the node over `leaves`, left to right, each smaller than the one
-/// before. `leaves` must be a node of some tree (start at a multiple of a power of two that is no shorter).
+/// Splits `leaves` into complete subtrees of decreasing size, from left to right. The range must correspond to a tree
+/// node, so its start must be a multiple of its length rounded up to a power of two.
 pub(super) fn complete_subtrees(leaves: Range<u64>) -> impl Iterator<Item = Subtree> {
     let Range { mut start, end } = leaves;
     iter::from_fn(move || {
@@ -85,7 +85,8 @@ pub(super) fn consistency_path(old_size: u64, new_size: u64) -> ConsistencyPath 
     ConsistencyPath { seed, siblings }
 }
 
-/// Steps from `node` (two leaves or more) to its child that holds `leaf`; returns the other child.
+/// Narrows `node` to the child that contains `leaf`, and returns the other child. `node` must cover at least two
+/// leaves.
 fn descend(node: &mut Range<u64>, leaf: u64) -> Sibling {
     let middle = split(node);
     if leaf < middle {
@@ -99,7 +100,8 @@ fn descend(node: &mut Range<u64>, leaf: u64) -> Sibling {
     }
 }
 
-/// The start of the right child of `node`. The left child holds the largest power of two below the node's length.
+/// Returns the index of the first leaf in the right child of `node`. The left child's size is the largest power of two
+/// that is less than the node's size.
 fn split(node: &Range<u64>) -> u64 {
     let height = length(node).checked_sub(1).and_then(u64::checked_ilog2);
     let left = power_of_two(height.expect("a node with children has two leaves or more"));

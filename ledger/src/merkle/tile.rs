@@ -7,11 +7,11 @@ use super::shape::Subtree;
 use super::{HASH_BYTES, node_hash};
 use crate::Hash;
 
-/// Levels of the tree that one tile spans. With eight, a tile takes 8 KiB, and a billion leaves need four levels of
-/// tiles. So a proof reads four to eight tiles.
+/// The number of tree levels that one Merkle tile spans. With eight levels, a tile takes 8 KiB, and a proof in a tree
+/// of a billion leaves reads four to eight tiles.
 pub const TILE_HEIGHT: u32 = 8;
 
-/// Hashes in a complete tile.
+/// The number of hashes in a complete Merkle tile.
 pub const TILE_HASHES: usize = 1 << TILE_HEIGHT;
 const _: () = assert!(TILE_HASHES == 256, "the bytes of a log's size are the lengths of its filling tiles");
 
@@ -23,12 +23,13 @@ pub const TILE_BYTES: usize = TILE_HASHES * HASH_BYTES;
 pub struct TileId {
     /// The tile's level, which is 0 for tiles of leaf hashes.
     pub level: u8,
-    /// Position within the level.
+    /// The tile's zero-based index within its level, counted from the left.
     pub index: u64,
 }
 
 impl TileId {
-    /// The storage key: level, then index, both big-endian, so that keys sort like identifiers.
+    /// Returns the tile's storage key: the level followed by the big-endian index, so that keys sort in the same order
+    /// as [`TileId`]s.
     #[must_use]
     pub fn key(self) -> [u8; 9] {
         let [a, b, c, d, e, f, g, h] = self.index.to_be_bytes();
@@ -46,7 +47,7 @@ impl fmt::Display for TileId {
 pub trait TileSource {
     /// A tile's content.
     type Tile: AsRef<[u8]>;
-    /// Why reading failed.
+    /// The error that is returned when a tile cannot be read.
     type Error: std::error::Error + 'static;
 
     /// The stored content of a tile, or `None` if it was never stored.
@@ -76,10 +77,11 @@ pub(super) fn level_of(height: u32) -> u8 {
     level.expect("a height is below 64")
 }
 
-/// Every complete node inside one tile.
+/// The hashes of one Merkle tile, together with all the inner node hashes that can be computed from them.
 #[derive(Debug)]
 pub(super) struct TileNodes {
-    /// Row 0 is the tile's content; each further row holds the parents of the pairs in the row before.
+    /// The hashes by height within the tile. Row 0 contains the stored hashes, and each later row contains the parents
+    /// of the previous row.
     rows: Vec<Vec<Hash>>,
 }
 

@@ -8,11 +8,11 @@ use super::rules::{Policy, PolicyId};
 use crate::identifier::{AtomicGroupId, Party, TransactionId, tagged_hash_of};
 use crate::signature::{Signature, message, transaction_message};
 
-/// The most signatures in one transaction, over all its signers.
+/// The maximum total number of signatures in one transaction.
 pub const SIGNATURES_MAX: usize = 2_048;
 
-/// The message that a policy's keys sign for a transaction. It names the party and the policy, so the signature is invalid for
-/// another party that uses the same key, and after any change of the policy.
+/// Returns the message that a policy's keys sign to approve a transaction. The message includes the party and policy
+/// ids, so a signature cannot be reused for another party or after a policy change.
 #[must_use]
 pub fn authorization_message(
     id: &TransactionId,
@@ -28,7 +28,7 @@ pub fn authorization_message(
 pub enum Authorization {
     /// The signature of [`crate::Body::signed_message`] by a party without a policy.
     FoundingKey(Signature),
-    /// Signatures of [`authorization_message`] by a spend quorum.
+    /// Signatures of [`authorization_message`] by a quorum of the spending keys in the party's signing policy.
     Policy {
         /// The policy under which the keys signed.
         id: PolicyId,
@@ -40,13 +40,14 @@ pub enum Authorization {
 /// Why a signer's keys do not authorise a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum AuthorizationFault {
-    /// The founding key or the named policy has been replaced. These signatures can never become valid.
+    /// The transaction was signed with a founding key or policy that has since been replaced. Its signatures can never
+    /// become valid.
     #[error("its keys were replaced by a newer signing policy: sign again with the current keys")]
     Retired,
-    /// The named policy is newer than the one in force.
+    /// The transaction was signed under a policy version that is newer than the party's current policy.
     #[error("it signed under a policy that is not in force: submit the policy change first")]
     UnknownPolicy,
-    /// A key is not a spend key.
+    /// The transaction was signed by a key that is not among the policy's spend keys.
     #[error("{0} is not one of its spend keys: sign with the keys in its policy")]
     ForeignKey(PublicKey),
     /// Too few spend keys have signed. The value is the number of missing signatures.
@@ -55,7 +56,8 @@ pub enum AuthorizationFault {
 }
 
 impl Authorization {
-    /// Compares the keys with the signer's policy, if it has one. Does not verify signatures.
+    /// Checks that the signing keys satisfy the party's `current` signing policy, which is `None` if it has no policy.
+    /// Does not verify the signatures.
     ///
     /// # Errors
     /// Fails if the keys do not satisfy the policy.
@@ -90,7 +92,8 @@ impl Authorization {
         }
     }
 
-    /// Returns the signatures that must be valid for this to be `party`'s approval of `transaction`.
+    /// Returns the signatures, with their keys and messages, that must be verified to confirm that `party` approved
+    /// `transaction`.
     #[must_use]
     pub fn claims(&self, transaction: &TransactionId, group: Option<&AtomicGroupId>, party: &Party) -> Vec<KeyClaim> {
         match self {

@@ -1,7 +1,7 @@
-//! Changes to a party's policy, as their signers see them.
+//! Signed requests to change a party's signing policy.
 //!
-//! A change names its ledger and the policy that it applies to, and does not expire. Anyone can relay it in a new transaction,
-//! which allows slow signing ceremonies and replay after a restore.
+//! A change is bound to one ledger and one policy version, and does not expire. Anyone can relay it in a new
+//! transaction, which allows slow signing ceremonies and resubmission after a restore.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -14,17 +14,18 @@ use crate::signature::message;
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 #[non_exhaustive]
 pub enum PolicyAction {
-    /// Replaces the policy, and cancels a pending recovery. The current admin quorum, the new admin quorum and every new key sign.
+    /// Replaces the signing policy and cancels any pending key recovery. The current admin quorum, the new admin quorum
+    /// and every new key must sign.
     Set(Policy),
-    /// Starts the recovery delay, replacing any pending recovery. The recovery quorum, the new admin quorum and every
-    /// new key must sign.
+    /// Starts a key recovery, which can replace the policy after a delay. It supersedes any pending recovery. The
+    /// recovery quorum, the new admin quorum and every new key must sign.
     StartRecovery {
         /// The number of this recovery attempt under the current policy, starting at 1.
         attempt: u64,
         /// The policy that takes effect when the recovery completes.
         policy: Policy,
     },
-    /// Cancels the pending recovery. The admin quorum signs.
+    /// Cancels the pending key recovery. The policy's admin quorum must sign.
     Veto {
         /// The number of the recovery attempt to cancel.
         attempt: u64,
@@ -37,7 +38,7 @@ pub enum PolicyAction {
 }
 
 impl PolicyAction {
-    /// The policy that the action introduces.
+    /// Returns the new signing policy that this action sets or proposes, if any.
     #[must_use]
     pub const fn policy(&self) -> Option<&Policy> {
         match self {
@@ -47,7 +48,7 @@ impl PolicyAction {
     }
 }
 
-/// The signed content of a change.
+/// A request to change a party's signing policy, without its signatures.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 #[non_exhaustive]
 pub struct PolicyChange {
@@ -55,7 +56,8 @@ pub struct PolicyChange {
     pub cluster: ClusterId,
     /// The party whose policy changes.
     pub party: Party,
-    /// The policy that must be in force; `None` if the party must have none yet.
+    /// The id of the policy that must be in force for the change to apply, or `None` if the party must not have a
+    /// policy yet.
     pub previous: Option<PolicyId>,
     /// The operation to perform on the policy.
     pub action: PolicyAction,
@@ -74,25 +76,25 @@ impl PolicyChange {
         Hash::from_bytes(tagged_hash_of(b"seriatim pchange", &[], self))
     }
 
-    /// The message that each key signs.
+    /// Returns the message that each key signs to approve this policy change.
     #[must_use]
     pub fn message(&self) -> [u8; 48] {
         message(b"seriatim sign pc", self.hash().as_bytes())
     }
 }
 
-/// A change and the signatures collected for it.
+/// A signing policy change and the signatures collected for it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 #[non_exhaustive]
 pub struct SignedPolicyChange {
-    /// The signed content.
+    /// The policy change that the signatures cover.
     pub change: PolicyChange,
     /// Signatures of [`PolicyChange::message`], not verified yet.
     pub signatures: KeySignatures,
 }
 
 impl SignedPolicyChange {
-    /// The signatures to verify.
+    /// Returns each of the change's signatures with the key and message needed to verify it.
     #[doc(hidden)]
     pub fn claims(&self) -> impl Iterator<Item = KeyClaim> {
         let message = self.change.message();

@@ -1,4 +1,4 @@
-//! Read credentials of parties with and without a policy.
+//! Read credentials, signed either by a party's founding key or by a key in its signing policy.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,13 +13,14 @@ use crate::identifier::{append_canonical_bytes, canonical_bytes, tagged_hash_of}
 use crate::read_credential::{Pass, PassFault, UnsignedPass, decode_text};
 use crate::signature::{Signature, message};
 
-/// Lets its holder read a party's data on a private ledger, until it expires or the party's policy changes.
+/// A bearer token for reading one party's data on a private ledger. It is valid until it expires or the party's signing
+/// policy changes.
 ///
 /// A credential that the founding key signed has the same bytes and text as a [`Pass`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct ReadCredential {
-    /// The ledger, the party and the expiry.
+    /// The signed content of the credential: its ledger, party and expiry time.
     pub content: UnsignedPass,
     /// The signature, not verified yet.
     pub signature: Signature,
@@ -28,19 +29,19 @@ pub struct ReadCredential {
 }
 
 impl ReadCredential {
-    /// The message that a key of this policy signs.
+    /// Returns the message that a key of `policy` signs to issue a read credential with this `content`.
     #[must_use]
     pub fn message(content: &UnsignedPass, policy: &PolicyId) -> [u8; 48] {
         message(b"seriatim sign pr", &tagged_hash_of(b"seriatim pass 2.", &[], &(content, policy)))
     }
 
-    /// The credential with this key's signature of [`Self::message`].
+    /// Creates a read credential from `key`'s signature of [`Self::message`]. Does not verify the signature.
     #[must_use]
     pub const fn new(content: UnsignedPass, policy: PolicyId, key: PublicKey, signature: Signature) -> Self {
         Self { content, signature, policy_key: Some((policy, key)) }
     }
 
-    /// The canonical bytes.
+    /// Returns the credential's canonical encoding.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = canonical_bytes(&(self.content, self.signature));
@@ -50,10 +51,10 @@ impl ReadCredential {
         bytes
     }
 
-    /// Reads the canonical bytes.
+    /// Decodes a read credential from its canonical encoding.
     ///
     /// # Errors
-    /// If the bytes are not exactly one credential.
+    /// Fails unless the bytes encode exactly one read credential.
     pub fn decode(mut bytes: &[u8]) -> Result<Self, PassFault> {
         let malformed = |_unreadable| PassFault::Malformed;
         let (content, signature) = BorshDeserialize::deserialize(&mut bytes).map_err(malformed)?;
@@ -61,7 +62,8 @@ impl ReadCredential {
         Ok(Self { content, signature, policy_key })
     }
 
-    /// The signature to verify. A valid signature proves nothing without [`Self::is_current`].
+    /// Returns the credential's signature with the key and message needed to verify it. The caller must also check
+    /// [`Self::is_current`].
     #[doc(hidden)]
     #[must_use]
     pub fn claim(&self) -> KeyClaim {
@@ -72,7 +74,8 @@ impl ReadCredential {
         KeyClaim { key, message, signature: self.signature }
     }
 
-    /// Whether the signing key may read for a party in this state.
+    /// Whether the key that signed the credential has read access under the party's current policy. `state` is `None`
+    /// if the party has no policy.
     #[doc(hidden)]
     #[must_use]
     pub fn is_current(&self, state: Option<&PolicyState>) -> bool {

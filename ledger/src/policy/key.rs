@@ -25,9 +25,10 @@ pub type KeySignatures = BTreeMap<PublicKey, Signature>;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize, BorshDeserialize)]
 #[non_exhaustive]
 pub enum PublicKey {
-    /// The 32 bytes of RFC 8032. Signatures are verified by the rules of ZIP-215.
+    /// An Ed25519 public key in the 32-byte encoding of RFC 8032. Signatures are verified by the rules of ZIP-215.
     Ed25519([u8; 32]),
-    /// A compressed SEC 1 point. A signature is `r` and `s`, big-endian, with `s` in the lower half of its range.
+    /// A P-256 public key as a compressed SEC 1 point. A signature is `r` and `s`, big-endian, with `s` in the lower
+    /// half of its range.
     P256([u8; 33]),
 }
 
@@ -67,7 +68,8 @@ impl PublicKey {
         }
     }
 
-    /// Converts a key store's signature to the form that the ledger accepts. An ECDSA signature has two equivalent forms.
+    /// Converts an ECDSA signature to the low-`s` form that the ledger requires. An Ed25519 signature is returned
+    /// unchanged.
     #[must_use]
     pub fn normalize(&self, signature: Signature) -> Signature {
         let mut bytes = *signature.as_bytes();
@@ -83,7 +85,7 @@ impl PublicKey {
     }
 }
 
-/// The party's founding key.
+/// Converts a party id to its founding Ed25519 key.
 impl From<Party> for PublicKey {
     fn from(party: Party) -> Self {
         Self::Ed25519(*party.as_bytes())
@@ -108,7 +110,7 @@ impl fmt::Debug for PublicKey {
 impl FromStr for PublicKey {
     type Err = IdentifierSyntax;
 
-    /// Also accepts an Ed25519 key that is written like a party.
+    /// Parses a key in `ed25519:` or `p256:` form. A party id or address is also accepted, as an Ed25519 key.
     fn from_str(text: &str) -> Result<Self, IdentifierSyntax> {
         let lowercase = text.trim().to_ascii_lowercase();
         let key = match lowercase.strip_prefix("p256:") {
@@ -121,7 +123,7 @@ impl FromStr for PublicKey {
     }
 }
 
-/// One signature to verify, by a key of either algorithm.
+/// An Ed25519 or P-256 signature, with the public key and message needed to verify it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeyClaim {
     /// The public key against which the signature is verified.
@@ -167,7 +169,8 @@ impl P256Key {
     #[must_use]
     #[expect(clippy::missing_panics_doc, reason = "the scalar is always in range")]
     pub fn from_seed(mut seed: [u8; 32]) -> Self {
-        // the start of an RFC 5915 structure, and its field that names the curve
+        // The DER bytes that surround the scalar in an RFC 5915 private key: the header, and the field that identifies
+        // the curve.
         const HEADER: &[u8] = &[0x30, 0x31, 0x02, 0x01, 0x01, 0x04, 0x20];
         const CURVE: &[u8] = &[0xa0, 0x0a, 0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07];
         seed = *blake3::hash(&seed).as_bytes();
@@ -188,7 +191,7 @@ impl P256Key {
     /// Signs a message.
     ///
     /// # Panics
-    /// If the operating system provides no randomness.
+    /// Panics if the operating system's random number generator fails.
     #[must_use]
     pub fn sign(&self, message: &[u8; 48]) -> Signature {
         let signature = self.pair.sign(&SystemRandom::new(), message).expect("the system provides randomness");

@@ -40,18 +40,19 @@ impl Quorum {
     }
 }
 
-/// The keys that can replace a policy whose admin keys are lost, and how long the owner has to veto that.
+/// A policy's key recovery settings: the quorum that can replace the policy if the admin keys are lost, and the delay
+/// during which the owner can veto a recovery.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 #[non_exhaustive]
 pub struct Recovery {
-    /// The keys that start a recovery.
+    /// The quorum that must sign to start a key recovery.
     pub quorum: Quorum,
     /// The delay before a recovery can complete, in milliseconds.
     pub delay_ms: u64,
 }
 
 impl Recovery {
-    /// The recommended delay, which outlasts a weekend.
+    /// The recommended key recovery delay of 72 hours, which is longer than a weekend.
     pub const DEFAULT_DELAY: Duration = Duration::from_secs(72 * 3_600);
     const DELAY_RANGE_MS: std::ops::RangeInclusive<u64> = 1_000..=365 * 24 * 3_600_000;
 
@@ -62,7 +63,7 @@ impl Recovery {
     }
 }
 
-/// The keys that act for a party.
+/// A signing policy: the keys and thresholds that act for a party in place of its founding key.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 #[non_exhaustive]
 pub struct Policy {
@@ -70,7 +71,8 @@ pub struct Policy {
     pub spend: Quorum,
     /// The quorum that can change the policy and veto a recovery.
     pub admin: Quorum,
-    /// Keys that only read on a private ledger. Each spend and admin key can read, too.
+    /// The read-only keys, which can sign read credentials for a private ledger. Spend and admin keys also have read
+    /// access.
     pub readers: BTreeSet<PublicKey>,
     /// The recovery settings. If `None`, lost admin keys cannot be replaced.
     pub recovery: Option<Recovery>,
@@ -92,7 +94,7 @@ pub enum PolicyFault {
         /// The number of different keys.
         keys: usize,
     },
-    /// This role has too many keys.
+    /// A quorum or the set of read-only keys has more than [`KEYS_MAX`] keys. The value is its name, such as `spend`.
     #[error("the policy has more than {KEYS_MAX} {0} keys: remove some")]
     TooManyKeys(&'static str),
     /// A key is not on its curve, or has small order.
@@ -110,25 +112,25 @@ impl Policy {
         Self { spend, admin, readers: BTreeSet::new(), recovery: None }
     }
 
-    /// A policy in which one key does everything, as the founding key does for a party without a policy.
+    /// Creates a policy in which `key` alone can both sign transactions and change the policy.
     #[must_use]
     pub fn single(key: PublicKey) -> Self {
         Self::new(Quorum::new(1, [key]), Quorum::new(1, [key]))
     }
 
-    /// The same policy with these recovery keys.
+    /// Returns the policy with key recovery enabled, using the given `quorum` and `delay`.
     #[must_use]
     pub fn with_recovery(self, quorum: Quorum, delay: Duration) -> Self {
         Self { recovery: Some(Recovery::new(quorum, delay)), ..self }
     }
 
-    /// The same policy with these read-only keys.
+    /// Returns the policy with its read-only keys set to `readers`.
     #[must_use]
     pub fn with_readers(self, readers: impl IntoIterator<Item = PublicKey>) -> Self {
         Self { readers: readers.into_iter().collect(), ..self }
     }
 
-    /// The same policy with `new` in every role that `old` has.
+    /// Returns the policy with the key `old` replaced by `new` in every role.
     #[must_use]
     pub fn replacing(mut self, old: &PublicKey, new: PublicKey) -> Self {
         let recovery = self.recovery.as_mut().map(|recovery| &mut recovery.quorum.keys);
@@ -155,13 +157,14 @@ impl Policy {
     /// Checks the thresholds, limits and keys.
     ///
     /// # Errors
-    /// The first rule that the policy breaks.
+    /// Returns the first rule that the policy breaks.
     pub fn check(&self) -> Result<(), PolicyFault> {
         self.check_limits()?;
         self.keys().into_iter().find(|key| !key.is_valid()).map_or(Ok(()), |key| Err(PolicyFault::InvalidKey(key)))
     }
 
-    /// The part of [`Self::check`] that needs no curve arithmetic.
+    /// Checks the policy's thresholds, key counts and recovery delay. Unlike [`Self::check`], it skips the more
+    /// expensive validation of the keys.
     pub(super) fn check_limits(&self) -> Result<(), PolicyFault> {
         for (role, Quorum { threshold, keys }) in self.quorums() {
             if keys.len() > KEYS_MAX {
@@ -199,7 +202,7 @@ pub struct PolicyId {
 }
 
 impl PolicyId {
-    /// The id that `policy` gets when it replaces `previous`, or the founding key.
+    /// Computes the id of `policy` as the successor of `previous`, which is `None` for a party's first policy.
     #[must_use]
     pub fn of(party: &Party, previous: Option<Self>, policy: &Policy) -> Self {
         Self {

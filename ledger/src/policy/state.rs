@@ -8,18 +8,19 @@ use super::key::PublicKey;
 use super::rules::{Policy, PolicyFault, PolicyId, Quorum};
 use crate::quantity::{LogTime, Sequence};
 
-/// The clock that measures recovery delays. It follows log time, but a gap between two batches counts for at most one hour, so
-/// that a clock leap cannot skip the time in which the owner may veto.
+/// The clock that measures key recovery delays. It follows log time, but advances by at most one hour per batch, so
+/// that a clock jump cannot skip the owner's veto period.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, BorshSerialize, BorshDeserialize)]
 pub struct RecoveryClock {
-    /// The counted time since the batch that activated [`crate::protocol::Protocol::POLICIES`], in milliseconds.
+    /// The total time that has counted towards key recovery delays since [`crate::protocol::Protocol::POLICIES`] was
+    /// activated, in milliseconds.
     pub elapsed_ms: u64,
     /// The log time of the last batch.
     pub log_time: LogTime,
 }
 
 impl RecoveryClock {
-    /// The maximum time that one gap between batches adds to the clock, in milliseconds.
+    /// The maximum time that one batch contributes to a key recovery delay, in milliseconds.
     pub const GAP_MS_MAX: u64 = 3_600_000;
 
     /// Returns the clock advanced to the next batch's `log_time`. Configuration changes count as batches.
@@ -41,7 +42,7 @@ pub struct PolicyState {
     pub policy: Policy,
     /// The log position of the change that activated the policy. It applies from the next position.
     pub since: Sequence,
-    /// The number of the party's changes so far, of all kinds.
+    /// The number of policy changes that the party has committed, including recovery starts and vetoes.
     pub revision: u64,
     /// The number of recoveries that were started under this policy.
     pub attempts: u64,
@@ -60,7 +61,7 @@ pub struct PendingRecovery {
     pub due_ms: u64,
 }
 
-/// A committed change. Records are never pruned.
+/// The permanent record of a committed signing policy change. It is never pruned.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct PolicyRecord {
     /// The change's log position.
@@ -73,11 +74,11 @@ pub struct PolicyRecord {
     pub state: PolicyState,
 }
 
-/// Why a change does not apply to a party's current state.
+/// The reason why a signing policy change is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChangeRefusal {
-    /// The change names a policy that is not in force.
+    /// The change was prepared for a policy version that is not in force.
     #[error(
         "the change was prepared for another version of the party's policy: read the policy and prepare a new change"
     )]
@@ -96,7 +97,7 @@ pub enum ChangeRefusal {
     /// A new key has not signed the change as proof of possession.
     #[error("the new key {0} has not signed the change: every new key must sign, to prove that someone holds it")]
     UnprovedKey(PublicKey),
-    /// A key that has no part in the change has signed.
+    /// The change has an unexpected signature, such as one by a key that is in neither the old nor the new policy.
     #[error("the key {0} has no part in this change: remove its signature")]
     ForeignKey(PublicKey),
     /// The party has no recovery keys.
@@ -105,7 +106,7 @@ pub enum ChangeRefusal {
     /// The recovery's attempt number is not the next in sequence.
     #[error("this recovery was already started or is out of sequence: prepare a new one")]
     OtherAttempt,
-    /// The named recovery is not pending.
+    /// The recovery attempt to veto or complete is not pending.
     #[error("this recovery is not pending: read the policy to see whether it was vetoed or replaced")]
     NotPending,
     /// The recovery delay has not elapsed.
@@ -114,22 +115,23 @@ pub enum ChangeRefusal {
         /// The remaining delay in milliseconds.
         remaining_ms: u64,
     },
-    /// The transaction that relays the change has expired.
+    /// The transaction that contains the policy change has expired.
     #[error("the transaction that relays the change has expired: submit the change again")]
     Expired,
-    /// The change names another ledger.
+    /// The change was prepared for another ledger.
     #[error("the change was prepared for another ledger: connect to that ledger, or prepare a new change")]
     OtherLedger,
     /// A signature does not match the change.
     #[error("the signature of {0} is not valid for this change: have that key sign again")]
     FalseSignature(PublicKey),
-    /// The ledger's protocol version is too old.
+    /// The ledger's active protocol version does not support signing policies.
     #[error("the ledger does not support signing policies yet: its operator must upgrade it to protocol 11")]
     NotActive,
 }
 
 impl PolicyState {
-    /// The party's state after a change at this log position, in a batch with this clock. Does not verify signatures.
+    /// Applies a policy change at log position `sequence`, and returns the party's new state. Checks which keys signed,
+    /// but does not verify the signatures.
     ///
     /// # Errors
     /// Fails if the change does not apply to `current`, or is missing a required signature.
@@ -198,7 +200,8 @@ impl PolicyState {
     }
 }
 
-/// Checks that `quorum` has signed, and that the new policy, if there is one, cannot lock the party out.
+/// Checks that `quorum` has signed the change. If the change introduces a new policy, its new keys and admin quorum
+/// must also have signed, so that the party cannot be locked out.
 fn check_signers(
     signed: &SignedPolicyChange,
     old: &Policy,
@@ -220,6 +223,6 @@ fn check_signers(
     if let Some(key) = new_keys.difference(&old_keys).find(|key| !signatures.contains_key(key)) {
         return Err(ChangeRefusal::UnprovedKey(*key));
     }
-    // A retained key may have been lost since it proved possession.
+    // Also require the new admin quorum to sign, because a key carried over from the old policy may have been lost.
     require("new admin", &new.admin)
 }

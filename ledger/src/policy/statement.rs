@@ -1,6 +1,7 @@
 //! The nodes' signed statement that a policy was in force, for offline proofs.
 //!
-//! The keys in a transaction prove nothing by themselves: they are not part of its id, so a receipt does not cover them.
+//! A receipt alone does not prove that a transaction's signing keys were authorised, because the keys are not part of
+//! the transaction id.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -26,14 +27,16 @@ pub struct PolicyStatement {
     pub id: PolicyId,
     /// The policy that was in force.
     pub policy: Policy,
-    /// The position of the change that activated the policy. The range starts after it.
+    /// The log position of the change that activated the policy. The statement covers only later positions.
     pub since: Sequence,
-    /// The first position that the statement does not cover. The policy may have stayed in force.
+    /// The exclusive end of the range of log positions that the statement covers. The policy may have remained in force
+    /// after it.
     pub until: Sequence,
 }
 
 impl PolicyStatement {
-    /// The statement that the policy in this state applied to all later positions before `until`.
+    /// Creates a statement that the policy in `state` was in force from its activation up to, but excluding, log
+    /// position `until`.
     #[doc(hidden)]
     #[must_use]
     pub fn new(
@@ -57,7 +60,7 @@ impl PolicyStatement {
         HeadSignature { node: key.party(), signature: key.sign(&self.message()) }
     }
 
-    /// Whether this is the named node's signature of the statement.
+    /// Whether `signed` contains a node's valid signature of this policy statement.
     #[must_use]
     pub fn is_signed(&self, signed: &HeadSignature) -> bool {
         SignatureClaim { signer: signed.node, message: self.message(), signature: signed.signature }.holds()
@@ -68,18 +71,18 @@ impl PolicyStatement {
     }
 }
 
-/// A statement and the node signatures collected for it.
+/// A statement that a signing policy was in force, with the node signatures collected for it.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 #[non_exhaustive]
 pub struct SignedPolicyStatement {
-    /// The signed content.
+    /// The policy statement that the nodes signed.
     pub statement: PolicyStatement,
-    /// The signatures, not verified yet. At most one per node counts.
+    /// The nodes' unverified signatures of the statement. Verification counts each node at most once.
     pub signatures: Vec<HeadSignature>,
 }
 
 impl SignedPolicyStatement {
-    /// Combines the parts without verifying them.
+    /// Combines a policy statement with node signatures, without verifying them.
     #[must_use]
     pub const fn new(statement: PolicyStatement, signatures: Vec<HeadSignature>) -> Self {
         Self { statement, signatures }

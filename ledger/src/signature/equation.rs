@@ -1,7 +1,8 @@
-//! The equation of ZIP-215 for any number of signatures at once, on the curve arithmetic of `curve25519-dalek`.
+//! Batch verification of Ed25519 signatures under the rules of ZIP-215, built on `curve25519-dalek`.
 //!
-//! A signature (R, s) of key A over message M holds if `8·(R + k·A − s·B)` is the neutral point, where k is SHA-512 of R, A and M.
-//! R and A may be any encoding of a point, and s has to be reduced. A batch adds up these terms, each with a weight of 128 bits.
+//! A signature (R, s) by key A over message M is valid if `8·(R + k·A − s·B)` is the identity point, where k is the
+//! SHA-512 hash of R, A and M. R and A may have non-canonical encodings, but s must be reduced. Batch verification
+//! checks the sum of these expressions, each multiplied by a 128-bit weight.
 //!
 //! Existing batch verification libraries decompress every key on each call, which is a third of their work. This module
 //! caches decompressed keys. The tests compare its results with `ed25519-zebra`.
@@ -57,8 +58,9 @@ fn challenge(commitment: &[u8; 32], claim: &SignatureClaim) -> Option<Scalar> {
     Some(Scalar::from_bytes_mod_order_wide(hashed.as_ref().try_into().ok()?))
 }
 
-/// Derives the batch weights from BLAKE3, keyed with a hash of all claims. Verification is therefore deterministic, and
-/// a signer cannot choose a weight, because changing any claim changes all weights.
+/// Derives a pseudorandom weight for each signature from a BLAKE3 hash of all keys, messages and signatures in the
+/// batch. Verification is therefore deterministic, and a signer cannot choose a weight, because changing any input
+/// changes all weights.
 fn weights(claims: &[SignatureClaim]) -> impl Iterator<Item = Scalar> {
     let mut transcript = Vec::with_capacity(size_of_val(claims));
     for claim in claims {
@@ -128,7 +130,7 @@ mod tests {
 
     #[test]
     fn every_small_order_point_encoding_verifies_as_in_zebra() {
-        // y = p and y = p + 1, which are not reduced
+        // Include the non-canonical point encodings y = p and y = p + 1, where p is the field modulus.
         let unreduced = [0xed, 0xee].map(|low| std::array::from_fn(|at| if at == 0 { low } else { 0xff }));
         let encodings = EIGHT_TORSION.map(|point| point.compress().0).into_iter().chain(unreduced);
         let with_sign = |[low @ .., high]: [u8; 32], sign| [&low[..], &[high & 0x7f | sign]].concat();
@@ -165,7 +167,7 @@ mod tests {
     fn a_response_that_is_not_reduced_is_refused() {
         let right = signed_claim(4, 4);
         let (commitment, response) = right.signature.as_bytes().split_at(32);
-        // Add the group order to the response, as (order − 1) plus an initial carry.
+        // Add the group order to the signature's scalar `s`, as (order − 1) plus an initial carry.
         let mut carry = 1;
         let add = |(left, right): (&u8, u8)| {
             let [sum, more] = (u16::from(*left) + u16::from(right) + carry).to_le_bytes();
@@ -186,7 +188,8 @@ mod tests {
 
     #[test]
     fn one_invalid_signature_is_found_in_a_batch_of_any_size() {
-        // the curve library changes its method at 190 points
+        // Test batch sizes on both sides of 190 curve points, where `curve25519-dalek` switches its multiplication
+        // algorithm.
         for size in [2, 94, 95, 255] {
             for signers in [1, size] {
                 let mut claims: Vec<SignatureClaim> =

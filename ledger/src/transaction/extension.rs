@@ -1,7 +1,8 @@
-//! Transaction format 2: a body, an empty list of signatures, and an extension.
+//! The extended transaction encoding (format 2), which supports signing policies. It consists of a body, an empty list
+//! of signatures, and an extension.
 //!
-//! The bytes before the extension decode as an unsigned transaction of format 1, which older clients can read. A transaction
-//! that format 1 can express has no encoding in format 2.
+//! The bytes before the extension decode as an unsigned transaction in the original encoding (format 1), so older
+//! clients can read them. A transaction that does not need an extension must use format 1.
 
 use std::borrow::Cow;
 use std::io::{self, Write};
@@ -15,8 +16,8 @@ use crate::protocol::Protocol;
 use crate::quantity::LogTime;
 use crate::signature::transaction_message;
 
-/// The data that format 2 appends to a transaction. New operations are added as variants, gated by a new protocol
-/// version.
+/// The signing policy data that is appended to a transaction in the extended encoding (format 2). New operations are
+/// added as variants, gated by a new protocol version.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 #[borsh(use_discriminant = true)]
 #[repr(u8)]
@@ -24,12 +25,14 @@ pub(super) enum Extension {
     /// One authorization per signer, at least one of them under a signing policy. Authorizations are not part of the
     /// transaction's id.
     Authorizations(Vec<Authorization>) = 2,
-    /// A relayed policy change. The transaction's id covers the change, but not its signatures.
+    /// A signing policy change that the transaction submits. The transaction's id covers the change, but not its
+    /// signatures.
     PolicyChange(Box<SignedPolicyChange>) = 3,
 }
 
 impl Extension {
-    /// Decodes the bytes that follow a transaction of format 1. Returns `None` unless they are exactly one extension that fits it.
+    /// Decodes the extension bytes that follow a transaction's signature list. Returns `None` unless they are exactly
+    /// one extension that is consistent with the transaction.
     pub(super) fn decode(bytes: &[u8], Transaction { body, signatures }: &Transaction) -> Option<Self> {
         let extension = Self::try_from_slice(bytes).ok()?;
         let fits = match &extension {
@@ -44,7 +47,8 @@ impl Extension {
         (fits && signatures.is_empty()).then_some(extension)
     }
 
-    /// The id of a transaction with this extension.
+    /// Computes the transaction id from the id of its `body`. The two differ only for a policy change, whose hash is
+    /// included in the transaction id.
     pub(super) fn transaction_id(&self, body: TransactionId) -> TransactionId {
         match self {
             Self::Authorizations(_) => body,
@@ -72,10 +76,11 @@ fn relay_body(cluster: ClusterId, group: u16, valid_until: LogTime, nonce: u64) 
 }
 
 impl ReceivedTransaction {
-    /// Encodes a body with one authorization per signer, in format 1 if possible. Returns the transaction and its canonical bytes.
+    /// Encodes a body with one authorization per signer, using the extended encoding only if a signer signed under a
+    /// policy. Returns the transaction and its canonical bytes.
     ///
     /// # Panics
-    /// If the numbers of signers and authorizations differ.
+    /// Panics if the numbers of signers and authorizations differ.
     #[doc(hidden)]
     #[must_use]
     pub fn encode_authorized(body: Body, authorizations: Vec<Authorization>) -> (Self, Vec<u8>) {
@@ -90,7 +95,7 @@ impl ReceivedTransaction {
         }
     }
 
-    /// Encodes a transaction that relays a policy change. Returns the transaction and its canonical bytes.
+    /// Encodes a transaction that submits a signing policy change. Returns the transaction and its canonical bytes.
     #[must_use]
     pub fn encode_policy_change(
         signed: SignedPolicyChange,
@@ -109,7 +114,8 @@ impl ReceivedTransaction {
         (Self { transaction, extension: Some(extension), id, encoded_bytes: bytes.len() }, bytes)
     }
 
-    /// Whether the transaction has format 2. If so, [`Self::transaction`] has no signatures.
+    /// Whether the transaction is signed under a signing policy or contains a policy change. If so, its signatures are
+    /// stored separately, and the signature list of [`Self::transaction`] is empty.
     #[must_use]
     pub const fn uses_policies(&self) -> bool {
         self.extension.is_some()
@@ -125,7 +131,8 @@ impl ReceivedTransaction {
         }
     }
 
-    /// The policy change that the transaction relays. Such a transaction does nothing else, and its id is not that of its body.
+    /// Returns the signing policy change that the transaction contains, if any. A transaction with a policy change does
+    /// nothing else, and its id covers both the change and the body.
     #[must_use]
     pub fn policy_change(&self) -> Option<&SignedPolicyChange> {
         match &self.extension {
@@ -134,7 +141,8 @@ impl ReceivedTransaction {
         }
     }
 
-    /// The signers' authorizations in either format, in signer order. In format 1 their number may be wrong (error 107).
+    /// Returns each signer's authorization, in signer order. Before validation, the number of founding-key signatures
+    /// may differ from the number of signers (error 107).
     #[doc(hidden)]
     pub fn authorizations(&self) -> impl Iterator<Item = Cow<'_, Authorization>> {
         let plain =
@@ -158,7 +166,8 @@ impl ReceivedTransaction {
         }
     }
 
-    /// Every signature to verify, with the index of its signer. For a policy change, the index is that of the signature.
+    /// Returns every signature that must be verified, paired with its signer's index. A policy change has no signer
+    /// list, so each signature is paired with its own index.
     #[doc(hidden)]
     pub fn claims(&self) -> impl Iterator<Item = (usize, KeyClaim)> {
         let Transaction { body, signatures } = &self.transaction;
@@ -174,7 +183,7 @@ impl ReceivedTransaction {
     }
 }
 
-/// Writes the canonical bytes, in either format. They are not self-delimiting.
+/// Writes the transaction's canonical encoding, including any extension. The encoding is not self-delimiting.
 impl BorshSerialize for ReceivedTransaction {
     fn serialize<W: Write>(&self, writer: &mut W) -> io::Result<()> {
         self.transaction.serialize(writer)?;

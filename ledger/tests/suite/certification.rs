@@ -240,7 +240,8 @@ fn a_transaction_that_may_have_been_pruned_is_not_sequenced_again() {
         let batch = (hours + 2, Sequence::new(5), at(hours));
         ledger.history.advance(batch, at(hours + 24), Some(30 * hour));
     }
-    // The retained history begins at about hour 30, and earlier transactions were valid for at most a day.
+    // Expect every pruned transaction to expire by about hour 54: the retained history begins at about hour 30, and
+    // transactions are valid for at most a day.
     let pruned_until = ledger.history.beginning().expired_by;
     assert!(at(50) < pruned_until && pruned_until <= at(60), "{pruned_until}");
     let until = |valid_until: LogTime| TestSubmission::new(vec![issue_until(valid_until)]);
@@ -257,8 +258,8 @@ fn a_transaction_that_may_have_been_pruned_is_not_sequenced_again() {
     assert_eq!(effects.results, [MemberResult::Forgotten, MemberResult::Forgotten]);
 }
 
-/// Changes the validators a thousand times. Returns the changes after which a certificate from an earlier set still admits
-/// its bundle.
+/// Applies 1,000 changes to the validator set. Returns the indices of the changes after which a certificate from an
+/// earlier epoch is still accepted.
 fn changes_that_old_certificates_survive() -> Vec<usize> {
     let bundle = BundleDigest::of(b"one");
     let mut configuration = Configuration::genesis();

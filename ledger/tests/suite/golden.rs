@@ -21,7 +21,7 @@ use ledger::{
 
 use crate::support::key;
 
-/// The pinned lines, `name hex` each, in the order of [`encodings`].
+/// The golden file: one `name hex` line for each expected value of [`encodings`], and then of [`identifiers`].
 const GOLDEN: &str = include_str!("golden.txt");
 
 fn party(number: u8) -> Party {
@@ -178,7 +178,7 @@ pub(crate) fn certificates() -> Vec<Certificate> {
     vec![certificate()]
 }
 
-/// One rejection for every reason, with evidence.
+/// Returns a sample of every `Rejection` variant.
 pub(crate) fn rejections() -> Vec<Rejection> {
     let (asset, output, winner) = (usd(), OutputId::from_bytes([5; 32]), TransactionId::from_bytes([6; 32]));
     let (log_time, terms, party) = (LogTime::from_unix_millis(9), terms().id(), party(2));
@@ -231,7 +231,7 @@ pub(crate) fn rejections() -> Vec<Rejection> {
     ]
 }
 
-/// A line of the golden file. Also checks that the value decodes again.
+/// Formats `value` as a line of the golden file, and asserts that its encoding round-trips.
 fn golden_line<T: BorshSerialize + BorshDeserialize + PartialEq + Debug>(name: &str, value: &T) -> String {
     let bytes = canonical_bytes(value);
     assert_eq!(&T::try_from_slice(&bytes).unwrap(), value, "{name}");
@@ -353,7 +353,8 @@ fn encodings_and_identifiers_are_fixed() {
 
 #[test]
 fn the_encoding_of_a_position_is_what_the_documentation_says() {
-    // variant 0, issuer, length and text of the symbol, owner, then a 16-byte two's complement; all little-endian
+    // The expected bytes are the variant tag 0, the issuer, the symbol's length and text, the owner, and the quantity
+    // in 16-byte two's complement. All integers are little-endian.
     let expected = format!("00{}03555344{}fe{}", "01".repeat(32), "02".repeat(32), "ff".repeat(15));
     assert_eq!(hex::encode(canonical_bytes(&position())), expected);
 }

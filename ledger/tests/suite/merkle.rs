@@ -13,7 +13,7 @@ use ledger::merkle::{
 };
 use proptest::prelude::*;
 
-/// Leaf `n` contains the number n, big-endian, so that no two leaves are equal.
+/// Returns `count` distinct leaf hashes. Leaf `n` is the hash of the number `n` in big-endian order.
 fn leaves(count: u64) -> Vec<Hash> {
     (0..count).map(|index| leaf_hash(&index.to_be_bytes())).collect()
 }
@@ -24,10 +24,10 @@ struct ReferenceTree {
     root_cache: RefCell<BTreeMap<(u64, u64), Hash>>,
 }
 
-/// One step of a path, from the leaf up: the side on which the proof's hash is added.
+/// One step in verifying a Merkle proof, which specifies whether the proof's next hash is a left or a right sibling.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PathStep {
-    /// The path starts from the proof's first hash instead of a hash that the verifier has.
+    /// Verification starts from the first hash of the consistency proof, instead of from the old root.
     Start,
     Left,
     Right,
@@ -93,7 +93,7 @@ impl ReferenceTree {
     }
 }
 
-/// The largest power of two smaller than `count`.
+/// Returns the leaf count of the left subtree in a tree of `count` leaves: the largest power of two below `count`.
 fn split(count: u64) -> u64 {
     let mut k = 1;
     while k * 2 < count {
@@ -102,8 +102,8 @@ fn split(count: u64) -> u64 {
     k
 }
 
-/// Returns the left and right steps of RFC 6962's `PATH(index, D[size])`. Verification cannot distinguish two claims
-/// with the same steps.
+/// Returns the left and right steps of RFC 6962's `PATH(index, D[size])`. A verifier cannot distinguish two
+/// `(index, size)` pairs that produce the same steps.
 fn inclusion_shape(index: u64, size: u64) -> Vec<PathStep> {
     if size == 1 {
         return Vec::new();

@@ -1,4 +1,5 @@
-//! Signing policies: who can sign at each log position, and which changes apply.
+//! Tests signing policies: which keys can sign for a party at each log position, and which policy changes the ledger
+//! accepts.
 
 use std::time::Duration;
 
@@ -158,7 +159,7 @@ fn signed_transaction(body: &Body, policy: Option<PolicyId>, keys: &str) -> Rece
     ReceivedTransaction::encode_authorized(body.clone(), body.signers.iter().map(authorize).collect()).0
 }
 
-/// The name of a party that precedes Alice among the signers.
+/// Returns the name of a test party whose id sorts before Alice's, so that it comes first in a list of signers.
 fn counterparty() -> String {
     (0..1_000).map(|number| format!("bob{number}")).find(|name| party(name) < party("alice")).unwrap()
 }
@@ -280,7 +281,7 @@ fn a_change_needs_the_admin_quorum_and_cannot_lock_the_party_out() {
         ledger.submit(policy_change_transaction(first, PolicyAction::Set(policy(2)), "b c", 99)),
         refused(ChangeRefusal::OtherPolicy)
     );
-    // a faulty validator may certify an invalid policy
+    // The ledger also refuses an invalid policy when it applies the bundle, because a faulty validator may certify one.
     let fault = PolicyFault::Threshold { role: "admin", threshold: 0, keys: 3 };
     assert_eq!(
         ledger.apply(&[vec![policy_change_transaction(ledger.policy_id(), PolicyAction::Set(policy(0)), "a b", 0)]]),
@@ -394,7 +395,8 @@ fn public_keys_parse_as_people_type_them() {
     assert!(format!("p256:02{}", "ff".repeat(32)).parse::<PublicKey>().is_err());
 }
 
-/// Changing these encodings would invalidate stored logs and signed changes.
+/// Pins the encodings of signing policies, because changing them would invalidate stored logs and signed policy
+/// changes.
 #[test]
 fn the_encodings_never_change() {
     let policy = Policy::new(quorum(2, "a b hsm"), quorum(1, "c")).with_readers([public_key("d")]);

@@ -1,4 +1,4 @@
-//! Compares the state with the naive model, and checks properties that every history has.
+//! Property tests that compare the ledger with a naive model, and check its invariants on randomly generated histories.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -183,7 +183,8 @@ fn assert_digest_matches_unspent_outputs(history: &[Batch]) {
     assert_eq!(backwards, run.ledger.commitments.head().unspent);
 }
 
-/// Executes single transactions level by level instead of in the order of the log.
+/// Asserts that executing ungrouped transactions by their level in the dependency graph gives the same results as
+/// executing them in log order.
 fn assert_level_order_matches_log_order(history: &[Batch]) {
     let single = |submission: &&TestSubmission| submission.members.len() == 1;
     let mut seen = BTreeSet::new();
@@ -219,8 +220,8 @@ fn dependencies_of(batch: &Batch) -> Dependencies {
     Dependencies::of(&named)
 }
 
-/// Checks the graph by its definition: any two transactions that name an output which one of them changes must be
-/// connected, and the levels must follow from the edges.
+/// Asserts that each batch's dependency graph is correct. If a transaction creates or spends an output that another
+/// uses, a path must connect the two. Each transaction must be one level above its highest predecessor.
 fn assert_dependencies_match_definition(history: &[Batch]) {
     for batch in history {
         let dependencies = dependencies_of(batch);

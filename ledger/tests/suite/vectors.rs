@@ -45,7 +45,7 @@ fn optional<T>(value: &Value, read: impl Fn(&Value) -> T) -> Option<T> {
     if value.is_null() { None } else { Some(read(value)) }
 }
 
-/// The name and the fields of `{"kind": fields}`.
+/// Splits a JSON enum of the form `{"variant": fields}` into the variant's name and its fields.
 fn kind(value: &Value) -> (&str, &Value) {
     let (name, fields) = value.as_object().unwrap().iter().next().unwrap();
     (name.as_str(), fields)

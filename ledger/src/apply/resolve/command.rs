@@ -37,7 +37,7 @@ fn cover_amount(
     chosen: &mut Vec<LiveOutput>,
 ) -> Result<(), ResolveError> {
     let (party, asset) = owner;
-    // Count the shortfall down, which cannot overflow. Summing the positions could.
+    // Subtract each position from the shortfall instead of summing the positions, because the sum could overflow.
     let mut shortfall = needed;
     let mut last = None;
     while shortfall.is_positive() {
@@ -56,7 +56,8 @@ fn cover_amount(
     Ok(())
 }
 
-/// The outputs that a command creates: a position per leg, in the order of the legs, then each payer's change.
+/// Returns the outputs that a command creates: one position for each leg, in leg order, followed by each payer's
+/// change.
 pub(in crate::apply) fn outputs(
     transaction: &TransactionId,
     command: &Command,

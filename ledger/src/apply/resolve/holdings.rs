@@ -15,24 +15,25 @@ use crate::view::{LedgerView, LiveOutput, ViewFault};
 /// The number of positions that the first read fetches from the state. Most commands need one or two.
 const INITIAL_READ_LIMIT: usize = 16;
 
-/// The positions above zero of every party that was affected by a command or a created output.
+/// A per-batch cache of the positive positions that commands can spend, by owner and asset.
 #[derive(Default)]
 pub(super) struct SpendablePositions {
     by_owner: BTreeMap<(Party, AssetType), Holding>,
 }
 
-/// The cached positions of one owner and asset. The cache is complete up to `read_progress`, and may contain later
-/// positions too.
+/// The cached positions of one owner and asset. All positions up to the output id in `read_progress` are cached, and
+/// some with higher ids may be.
 #[derive(Default)]
 struct Holding {
     unspent: BTreeMap<OutputId, LiveOutput>,
-    /// Outputs that the batch has consumed at least once. Reading further must not bring them back.
+    /// The outputs that this batch has consumed at least once. Later reads from storage skip them, because storage
+    /// still lists them as unspent.
     consumed: BTreeSet<OutputId>,
     read_progress: ReadProgress,
     positions_read: usize,
 }
 
-/// How far the state's positions have been read, in order of output identifier.
+/// How far an owner's stored positions have been loaded into the cache, in order of output id.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 enum ReadProgress {
     #[default]
@@ -111,7 +112,7 @@ mod tests {
     use crate::transaction::Origin;
     use crate::view::Place;
 
-    /// A state that contains only these positions of one owner.
+    /// A mock ledger view that contains only the given positions of one owner.
     struct OwnerPositions(BTreeMap<OutputId, LiveOutput>);
 
     impl LedgerView for OwnerPositions {
