@@ -1,5 +1,5 @@
-//! Waits for the check of the build prerequisites, so that a missing tool is reported early. See the `prerequisites`
-//! crate.
+//! Build script that waits for the `prerequisites` crate to check the build tools, so that a missing tool is reported
+//! early.
 
 fn main() {
     prerequisites::wait();

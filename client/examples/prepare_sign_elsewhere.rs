@@ -49,7 +49,7 @@ impl Vault {
                 println!("vault: {} {} to {}", position.quantity, position.asset.symbol, position.owner);
             }
         }
-        // sign the body that was decoded and displayed, not a hash supplied by the caller
+        // Sign the body that was decoded and displayed, instead of trusting a hash supplied by the caller.
         Ok(self.key.sign(&body))
     }
 }

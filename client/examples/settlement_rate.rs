@@ -1,4 +1,5 @@
-//! Measures settlements between two parties through `settle`, each with a reference. `scripts/measure-sdk` runs it.
+//! Measures the throughput and latency of settlements between two parties, using the `settle` API. Run by
+//! `scripts/measure-sdk`.
 //!
 //! ```text
 //! cargo run --release -p client --example settlement_rate -- payment|swap|proposal SECONDS CONCURRENCY LEDGER ENDPOINT...

@@ -1,5 +1,5 @@
 //! Compares strategies for making many settlements from one holding. The same trading code runs with each strategy
-//! named on the command line, against an in-process ledger with the latencies of the slow-ledger cost model.
+//! named on the command line, against an in-process ledger that simulates the latencies of a slow ledger.
 //!
 //! ```text
 //! cargo run --release -p client --example strategies -- serial batching:50 shards:20:1 shards:20:50
@@ -46,7 +46,7 @@ async fn settle_all(strategy: &dyn Strategy, proposals: Vec<Proposal>) -> usize 
     outcomes.iter().flatten().count()
 }
 
-/// A trader with stock, and a buyer.
+/// The example's two parties, a trader who sells stock and a buyer who pays cash, and their assets.
 struct Traders {
     client: Client,
     trader: Key,
@@ -67,7 +67,8 @@ impl Traders {
         Ok(Self { client: client.clone(), trader, buyer, stock, cash })
     }
 
-    /// Creates the buyer's proposals, using a separate strategy.
+    /// Submits the buyer's proposals. The buyer always uses the same strategy, independent of the strategy being
+    /// measured.
     async fn proposals(&self) -> anyhow::Result<Vec<Proposal>> {
         let config = "per-position:50".parse()?;
         let buyer = open(&self.client, self.buyer.clone(), &config, &StrategyOptions::default()).await?;

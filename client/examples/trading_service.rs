@@ -57,17 +57,20 @@ impl TradingService {
         std::fs::create_dir_all(directory)?;
         let (bank, seller, buyer) = (key("bank.key")?, key("seller.key")?, key("buyer.key")?);
         let journal = TradeJournal::open(&directory.join("journal"))?;
-        // first resolve the open transactions of an earlier process, so that nothing is requested twice
+        // Resolve the transactions that a previous run left in flight before submitting new ones, so that nothing is
+        // requested twice.
         let (seller_outbox, buyer_outbox) =
             (Outbox::open(directory.join("seller"))?, Outbox::open(directory.join("buyer"))?);
         for (transaction, outcome) in seller_outbox.recover(&client).await? {
             ensure!(outcome.is_definite(), "what became of {} is not known yet: start again", transaction.id());
-            // payments have no terms: a service that makes payments records `transaction.references()` here
+            // Record each settled trade by its terms id. A service that makes payments, which have no terms, would
+            // record `transaction.references()` instead.
             for terms in transaction.settles().into_iter().filter(|_| outcome.is_committed()) {
                 journal.write(&terms, &transaction.id())?;
             }
         }
-        // a committed proposal can be read from the ledger, so it needs no journal entry
+        // Recover the buyer's transactions without writing journal entries, because committed proposals can be read
+        // from the ledger.
         for (transaction, outcome) in buyer_outbox.recover(&client).await? {
             ensure!(outcome.is_definite(), "what became of {} is not known yet: start again", transaction.id());
         }
@@ -109,10 +112,11 @@ impl TradingService {
                 proposed.proposal.context("a proposal was made")?
             }
         };
-        // if the write fails, the result must not be dropped: the outbox then keeps the transaction for the next start
+        // Dropping the result removes the transaction from the outbox. `ManuallyDrop` prevents that if the journal
+        // write fails, so that the next run can recover the transaction.
         let settled = ManuallyDrop::new(self.seller_strategy.settle(Request::Settle(proposal)).await?);
         self.journal.write(&terms_id, &settled.transaction)?;
-        // only now may the outbox drop the transaction
+        // The journal entry is now durable, so drop the result to remove the transaction from the outbox.
         drop(ManuallyDrop::into_inner(settled));
         Ok(())
     }
@@ -146,7 +150,8 @@ struct TradeJournal {
 impl TradeJournal {
     fn open(path: &Path) -> anyhow::Result<Self> {
         let text = if path.exists() { std::fs::read_to_string(path)? } else { String::new() };
-        // ignore a line that a crash has cut short: the outbox still has the transaction, so it is written again
+        // Skip a line that a crash truncated. Its transaction is still in the outbox, so recovery writes the line
+        // again.
         let line = |line: &str| {
             let (terms, transaction) = line.split_once(' ')?;
             Some((terms.parse().ok()?, transaction.parse().ok()?))

@@ -1,4 +1,5 @@
-//! Calls to the nodes, with deadlines, retries and failover, and the signers that follow a party's policy.
+//! The client's connection layer: calls to nodes with deadlines, retries and failover, and signing according to a
+//! party's signing policy.
 
 pub(crate) mod api;
 pub(crate) mod route;

@@ -1,4 +1,4 @@
-//! The hidden setup of the examples in [`crate::settle`].
+//! Setup code for the documentation examples in [`crate::settle`], which is hidden from the rendered documentation.
 
 use std::time::Duration;
 
@@ -51,7 +51,8 @@ impl Example {
     }
 }
 
-/// Gives a party a recovery key, which starts a recovery with a delay of one minute.
+/// Adds a recovery key to the party's signing policy, then uses that key to start a recovery with a delay of one
+/// minute.
 ///
 /// # Errors
 /// If the account does not hold the party's founding key.

@@ -12,7 +12,7 @@
 //! 1. A retry sends the same body, so a transaction happens at most once, however often and by whomever it is sent.
 //! 2. An [`Outcome`] is definite, or it is `Unknown` and carries the token that resolves it.
 //! 3. No call to a node outlives its deadline.
-//! 4. A client uses one ledger, in one incarnation, whatever its endpoints lead to.
+//! 4. A client is bound to one ledger and one incarnation, even if its endpoints reach other clusters.
 //!
 //! Any node can serve any call. A lightly loaded [`Submitter`] switches to the leader, only to save a network hop.
 //!
@@ -21,7 +21,7 @@
 
 #![warn(clippy::missing_errors_doc)]
 
-// Each layer imports only the layers before it.
+// The modules are layered: each imports only the modules that are declared above it.
 mod transaction;
 mod connection;
 mod verification;

@@ -89,7 +89,7 @@ struct LocalLedgerInner {
     state: Mutex<LocalLedgerState>,
     /// The number of the latest applied batch. Streams wait for it to change.
     applied_batch: watch::Sender<u64>,
-    /// Notified on every restore, which terminates all open streams.
+    /// A channel that signals every restore, so that all open streams terminate.
     restore_signal: watch::Sender<()>,
     /// The clock that delays outcomes according to a cost model, and its start time. With `None`, outcomes are not
     /// delayed.
@@ -113,7 +113,7 @@ impl LocalLedgerInner {
 }
 
 impl LocalLedger {
-    /// An empty ledger with this name.
+    /// Creates an empty in-memory ledger with the given name.
     #[must_use]
     pub fn new(name: &str) -> Self {
         Self::with_work_clock(name, None)
@@ -142,19 +142,19 @@ impl LocalLedger {
         Self { inner: Arc::new(inner) }
     }
 
-    /// A new connection to the ledger.
+    /// Creates a new in-process node that serves this ledger.
     #[must_use]
     pub fn node(&self) -> Arc<LocalNode> {
         Arc::new(LocalNode::new(Arc::clone(&self.inner)))
     }
 
-    /// The clock that log time follows.
+    /// Returns the manual clock from which the ledger takes its log time.
     #[must_use]
     pub fn clock(&self) -> Arc<ManualClock> {
         Arc::clone(&self.inner.clock)
     }
 
-    /// A client builder that has this ledger's clock, but no node yet.
+    /// Returns a client builder that uses this ledger's clock. The caller must add a node.
     #[must_use]
     pub fn client_builder(&self) -> ClientBuilder {
         Client::builder().clock(self.clock())
@@ -181,7 +181,7 @@ impl LocalLedger {
         TrustedNodes { cluster: self.inner.identity.cluster, keys: vec![self.node_key()], required: 1 }
     }
 
-    /// The newest log time.
+    /// Returns the log time of the latest batch.
     #[must_use]
     pub fn log_time(&self) -> LogTime {
         self.inner.state().head().log_time
@@ -193,7 +193,8 @@ impl LocalLedger {
         self.inner.state().head().size.get()
     }
 
-    /// Simulates the pruning of one transaction that had expired by `expired_by`.
+    /// Simulates pruning: removes one transaction from the ledger's history, and reports that transactions that expired
+    /// by `expired_by` may have been pruned.
     pub fn forget(&self, transaction: &TransactionId, expired_by: LogTime) {
         self.inner.state().prune_transaction(transaction, expired_by);
     }
@@ -221,7 +222,8 @@ impl LocalLedger {
         LocalBackup(Arc::new(self.inner.state().clone()))
     }
 
-    /// Discards everything since the backup, breaks all streams and starts a new incarnation. The clock does not go back.
+    /// Restores the backup: discards all later changes, terminates all streams and starts a new incarnation. The clock
+    /// is not rolled back.
     ///
     /// Nodes then refuse the clients of the previous incarnation, as real nodes do. To test that, call
     /// [`Self::set_incarnation`] before the clients connect.
@@ -238,13 +240,14 @@ impl LocalLedger {
         self.inner.applied_batch.send_replace(state.head().batch);
     }
 
-    /// Gives the ledger an incarnation, as forming or restoring a cluster does. It has none at first.
+    /// Sets the ledger's incarnation, as forming or restoring a real cluster does. A new test ledger has no
+    /// incarnation.
     pub fn set_incarnation(&self, incarnation: [u8; 16]) {
         self.inner.state().incarnation = Some(incarnation);
     }
 
-    /// Makes reads of transactions, holdings and events require current credentials, and refuses those of the blocked parties.
-    /// Unlike a private ledger, it does not filter the responses.
+    /// Requires valid read credentials for reads of transactions, holdings and events, and refuses the credentials of
+    /// the `blocked` parties. Unlike a private ledger, the test ledger does not filter its responses.
     #[doc(hidden)]
     pub fn require_credentials(&self, blocked: &[Party]) {
         self.inner.blocked_readers.send_replace(Some(blocked.to_vec()));

@@ -1,4 +1,5 @@
-//! Values, transactions and swap messages: everything that needs no connection.
+//! The offline layer of the client: keys, amounts, transaction building and swap messages, none of which need a
+//! connection.
 
 pub(crate) mod key;
 pub(crate) mod amount;

@@ -1,4 +1,4 @@
-//! Translates requests into calls of [`client::settle`].
+//! Translates conformance test requests into calls to the Rust SDK, [`client::settle`].
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -30,19 +30,20 @@ pub struct Driver {
 struct Connection {
     ledger: Ledger,
     accounts: Mutex<BTreeMap<String, Account>>,
-    /// A cache of assets that have a description. Applications also load each asset once, so that creating an amount
-    /// needs no request to a node.
+    /// A cache of the assets whose decimals are known, by id. As in a real application, each asset is loaded once, so
+    /// that creating an amount needs no request to a node.
     assets: Mutex<BTreeMap<String, Asset>>,
 }
 
 impl Driver {
-    /// A driver that uses this ledger without a `connect` request, as the simulator requires.
+    /// Creates a conformance driver that is already connected to `ledger`, for use in the simulator.
     #[must_use]
     pub fn connected(ledger: Ledger) -> Self {
         Self { connection: Arc::new(Mutex::new(Some(Connection::new(ledger)))) }
     }
 
-    /// Executes a request, which needs no `id`. Calls may run concurrently.
+    /// Executes one conformance test request and returns the response. The request's `id` field is not required. Calls
+    /// may run concurrently.
     ///
     /// # Errors
     /// If the SDK returns an error, the call is cancelled, or the request is malformed.

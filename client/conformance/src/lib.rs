@@ -1,10 +1,12 @@
-//! Drivers, which let one test suite exercise the SDK of every language. README.md specifies their protocol.
+//! Conformance drivers: adapters that let one test suite exercise the SDK of every language. README.md specifies their
+//! protocol.
 //!
 //! ```text
 //! JSON request ─► Driver ─► client::settle                            (in this process, also in the simulator)
 //! JSON request ─► DriverProcess ─► a driver in any language ─► its SDK
 //! ```
-//! A driver only translates. It has no retries and no checks of its own, so that it cannot hide a bug in the SDK.
+//! A conformance driver only translates requests into SDK calls. It adds no retries or checks, so that it cannot hide a
+//! bug in the SDK.
 
 mod protocol;
 mod signer;

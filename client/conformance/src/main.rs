@@ -1,4 +1,4 @@
-//! The driver of the Rust SDK.
+//! The conformance driver binary, which runs test requests against the Rust SDK.
 
 #[tokio::main(worker_threads = 2)]
 async fn main() -> std::io::Result<()> {

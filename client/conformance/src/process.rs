@@ -15,21 +15,23 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::protocol::{Response, ResponseLine};
 
-/// The callers that wait for a response, by request id, or the reason why there will be no more responses.
+/// The response channel of each pending request, by request id. Becomes an error once the driver process can no longer
+/// respond.
 type Callers = Mutex<Result<BTreeMap<u64, oneshot::Sender<Response>>, NoResponse>>;
 
-/// Why a request has no response. The driver may have executed the request.
+/// The reason why a request to a conformance driver received no response. The driver may still have executed the
+/// request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NoResponse {
     /// The process exited or was killed.
     #[error("the driver exited before it responded: see its standard error")]
     Exited,
-    /// The process violated the protocol with this line.
+    /// The driver process printed this line, which is not a valid protocol response.
     #[error("the driver wrote a line that is not a response to an open request: {0}")]
     InvalidLine(String),
 }
 
-/// A running driver. Dropping the handle kills the process.
+/// A handle to a conformance driver that runs in a child process. Dropping the handle kills the process.
 #[derive(Debug)]
 pub struct DriverProcess {
     child: Child,
@@ -82,7 +84,7 @@ impl DriverProcess {
     /// Sends a signal, such as `KILL`, `STOP` or `CONT`.
     pub fn signal(&self, signal: Signal) {
         if let Some(process) = self.pid() {
-            // fails only if the process has exited
+            // Ignore the error, which occurs only if the process has already exited.
             kill_process(process, signal).unwrap_or_default();
         }
     }
@@ -90,7 +92,7 @@ impl DriverProcess {
     /// Closes the driver's standard input and waits until it exits.
     ///
     /// # Errors
-    /// If the operating system does not know the process.
+    /// Fails if waiting for the child process fails.
     pub async fn finish(mut self) -> io::Result<ExitStatus> {
         drop(self.requests);
         self.child.wait().await
@@ -109,7 +111,7 @@ async fn read_responses(output: ChildStdout, callers: Arc<Callers>) {
     let mut output = BufReader::new(output);
     let reason = loop {
         let mut line = Vec::new();
-        // a killed driver can leave an incomplete line
+        // Treat an incomplete line as an exit, because the driver may have been killed while writing it.
         if output.read_until(b'\n', &mut line).await.is_err() || !line.ends_with(b"\n") {
             break NoResponse::Exited;
         }
@@ -123,7 +125,7 @@ async fn read_responses(output: ChildStdout, callers: Arc<Callers>) {
 fn deliver(line: &[u8], callers: &Callers) -> Option<()> {
     let ResponseLine { id, response } = serde_json::from_slice(line).ok()?;
     let caller = callers.lock().as_mut().ok()?.remove(&id)?;
-    // the call may have been dropped
+    // Ignore a send error, because the caller may have stopped waiting.
     drop(caller.send(response));
     Some(())
 }

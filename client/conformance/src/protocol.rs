@@ -1,4 +1,4 @@
-//! The messages of the driver protocol.
+//! The JSON messages that the conformance test suite exchanges with SDK drivers.
 
 use std::fmt::Display;
 use std::str::FromStr;
@@ -8,24 +8,25 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// The `ok` or the `error` of a response.
+/// A conformance driver's response to one request: a JSON result or an error.
 pub type Response = Result<Value, Failure>;
 
 /// An error that a driver reports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{kind}: {message}")]
 pub struct Failure {
-    /// The name of a [`settle::ErrorKind`], `cancelled`, or `driver` for a request that violates the protocol.
+    /// The error category: the name of a [`settle::ErrorKind`], "cancelled" for a cancelled call, or "driver" for a
+    /// request that violates the driver protocol.
     pub kind: String,
     /// The SDK's error code, or 0 if the error does not come from the SDK.
     #[serde(default)]
     pub code: u16,
     /// The human-readable error message.
     pub message: String,
-    /// The reference of the failed call.
+    /// The settlement reference (idempotency key) of the failed call, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reference: Option<String>,
-    /// For a conflict, the settlement that has the reference.
+    /// For a reference conflict, the earlier settlement that already uses the reference.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub original: Option<Value>,
 }

@@ -1,4 +1,4 @@
-//! A signer that, like a key service, receives a message and returns a signature.
+//! A test signer that simulates an external signing service, with optional injected faults.
 
 use client::{Key, Prepared, Problem, ProblemKind, Signer};
 use futures::FutureExt;

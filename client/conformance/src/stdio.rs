@@ -15,12 +15,13 @@ use crate::protocol::{Fields, ResponseLine};
 /// If a line is not a JSON object with an `id`, a call panics, or standard output is closed.
 pub async fn serve_stdio() -> io::Result<()> {
     let (sender, mut lines) = mpsc::channel(1);
-    // not a blocking task, which would keep the runtime from shutting down after an error
+    // Read standard input on a plain thread, because a Tokio blocking task would prevent the runtime from shutting down
+    // after an error.
     std::thread::spawn(move || io::stdin().lines().try_for_each(|line| sender.blocking_send(line)));
     let driver = Driver::default();
     let mut calls = JoinSet::new();
     loop {
-        // both branches are cancel safe
+        // Wait for a new request or a finished call. Both branches are cancel safe.
         tokio::select! {
             line = lines.recv() => {
                 let Some(line) = line else { return Ok(()) };

@@ -16,9 +16,11 @@ use crate::policy::{PolicyStatus, change_from_bytes, encode_changes, public_key,
 use crate::runtime::ProcessBound;
 use crate::values::{AmountFields, Party, Settlement, amount_fields, parse_cursor};
 
-/// The asset's id, the decimals with which the amount was converted, and the minor units.
+/// An amount passed from Python: the asset id, the number of decimals that Python assumed, and the quantity in minor
+/// units.
 type AmountArgument = (String, Option<u8>, String);
-/// The amounts to deliver and receive, the expiry in milliseconds, and the counterparty's reference.
+/// A trade passed from Python: the amounts to deliver and receive, the time until expiry in milliseconds, and the
+/// counterparty's reference.
 type TradeArgument = (AmountArgument, AmountArgument, Option<u64>, Option<String>);
 
 #[pyclass(frozen, module = "seriatim._native")]
@@ -47,8 +49,8 @@ impl AccountHandle {
         Ok(asset.minor_units(minor_units)?)
     }
 
-    /// Fetches an asset that a write needs. An unavailable ledger is reported as an unknown outcome, because an earlier
-    /// call may have used the write's reference.
+    /// Fetches the asset for a write operation. If the ledger is unavailable, reports an unknown outcome, because an
+    /// earlier attempt with the same reference may have committed.
     async fn fetch_asset_for_write(&self, id: &str) -> Fallible<settle::Asset> {
         match tokio::time::timeout(self.timeout.unwrap_or(Duration::MAX), self.connection.fetch_asset(id)).await {
             Ok(Err(failure)) if failure.kind == ErrorKind::Unavailable => {
@@ -128,7 +130,7 @@ impl Account {
     }
 
     fn define_asset(&self, symbol: String, name: String, decimals: i64) -> Fallible<Call> {
-        // the SDK refuses u8::MAX with a message that states the limit
+        // Map out-of-range values to `u8::MAX`, which the SDK refuses with a message that states the valid limit.
         let decimals = u8::try_from(decimals).unwrap_or(u8::MAX);
         let handle = self.handle()?;
         Ok(Call::write(async move {

@@ -13,10 +13,11 @@ use seams::sync::{Condvar, Mutex};
 use crate::failure::{Failure, Fallible};
 use crate::runtime::{self, ProcessBound};
 
-/// Converts a result on the Python thread that receives it.
+/// A closure that converts a finished call's result to a Python object. It runs on the Python thread that receives the
+/// result.
 pub(crate) type Completion = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
 
-/// An asynchronous operation that does not run until Python starts it or submits it to an asyncio `Port`.
+/// An asynchronous operation that does not run until Python starts it, either directly or from an asyncio event loop.
 #[pyclass(frozen, module = "seriatim._native")]
 pub(crate) struct Call {
     future: Mutex<Option<BoxFuture<'static, Completion>>>,
@@ -76,7 +77,7 @@ struct CompletionSlot {
     filled: Condvar,
 }
 
-/// A started call for which a thread waits.
+/// A handle to a running call, on which a Python thread can block until the result is ready.
 #[pyclass(frozen, module = "seriatim._native")]
 pub(crate) struct Running(ProcessBound<Arc<CompletionSlot>>);
 
@@ -91,7 +92,7 @@ impl Running {
     }
 }
 
-/// Lets tests check how a panic is reported. Release builds omit it.
+/// Returns a call that panics, so that tests can check how panics are reported. Available only in debug builds.
 #[cfg(debug_assertions)]
 #[pyfunction]
 pub(crate) fn panicking_call() -> Call {

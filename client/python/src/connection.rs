@@ -21,7 +21,7 @@ use crate::runtime::ProcessBound;
 use crate::signer::{ExternalSigner, Message, SigningQueue};
 use crate::values::{AssetFields, Key, Party, Settlement, asset_fields, parse_cursor};
 
-/// The asset cache is cleared when it reaches this size.
+/// The maximum number of cached assets. The cache is cleared when it reaches this size.
 const ASSETS_MAX: usize = 100_000;
 
 #[pyfunction]
@@ -45,10 +45,11 @@ pub(crate) fn connect(
     Ok(Ledger::open(builder, timeout_ms))
 }
 
-/// The state that a ledger shares with its accounts.
+/// The connection state that a Python `Ledger` object shares with its accounts.
 pub(crate) struct Connection {
     ledger: settle::Ledger,
-    /// Python's assets are plain values, so that they can be pickled. This maps their ids back to the SDK's assets.
+    /// A cache of the Rust SDK's assets by id. Python's asset objects contain only plain values, so that they can be
+    /// pickled.
     assets: Mutex<HashMap<String, settle::Asset>>,
     signing_requests: mpsc::UnboundedSender<Message>,
 }

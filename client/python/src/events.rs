@@ -1,7 +1,7 @@
 //! The Python binding of [`settle::Events`].
 //!
-//! A task reads ahead into a bounded buffer, from which Python takes events synchronously. Calls only wait for that buffer,
-//! so cancelling one loses no event, even if the call had already completed.
+//! A background task prefetches events into a bounded buffer, from which Python takes them synchronously. Asynchronous
+//! calls only wait for the buffer and never remove events, so cancelling a call cannot lose an event.
 
 use std::collections::VecDeque;
 use std::panic::AssertUnwindSafe;
@@ -28,7 +28,7 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(250);
 #[pyclass(frozen, module = "seriatim._native")]
 pub(crate) struct Events(ProcessBound<Stream>);
 
-/// The settlement, cursor, party and changes.
+/// An event as a tuple for Python: the settlement, the cursor, the party, and the party's balance changes.
 type EventFields = (Settlement, String, String, Vec<AmountFields>);
 
 struct Stream {
@@ -101,7 +101,8 @@ impl Events {
         buffer.send_modify(|buffer| buffer.should_read |= buffer.items.is_empty());
         let (mut changes, limit) = (buffer.subscribe(), timeout_ms.map_or(Duration::MAX, Duration::from_millis));
         Ok(Call::read(async move {
-            // if another consumer receives an error, this consumer must wake up to restart the reader
+            // Also wake up if the prefetch task has paused, so that this consumer can restart it. The task pauses after
+            // an error, which another consumer may have removed from the buffer.
             let ready = changes.wait_for(|buffer| buffer.has_ended || !buffer.items.is_empty() || !buffer.should_read);
             let ready = timeout(limit, ready).await;
             Ok(matches!(ready, Ok(Ok(buffer)) if !buffer.has_ended || !buffer.items.is_empty()))

@@ -59,7 +59,8 @@ impl From<settle::Error> for Failure {
         Self {
             kind: error.kind(),
             code: error.code(),
-            // the remedies for TLS errors name the settings of the CLI and of the Rust SDK
+            // Rewrite the advice in TLS errors to refer to the Python argument instead of the CLI flag and the Rust
+            // method.
             message: error.to_string().replace(" or `ClientBuilder::tls`", "").replace("--tls-ca", "the `ca` argument"),
             reference: error.reference().map(str::to_owned),
             original: error.original().cloned().map(Box::new),
@@ -67,7 +68,7 @@ impl From<settle::Error> for Failure {
     }
 }
 
-/// Use this conversion only on Python threads.
+/// Converts the failure to a Python exception. This acquires the GIL, so use it only on Python threads.
 impl From<Failure> for PyErr {
     fn from(failure: Failure) -> Self {
         Python::attach(|py| failure.into_exception(py).map_or_else(|error| error, Self::from_value))

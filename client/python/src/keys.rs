@@ -1,4 +1,4 @@
-//! Policy keys and party files.
+//! The Python bindings for signing keys and party files.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,7 +12,8 @@ use crate::failure::{Failure, Fallible};
 use crate::policy::{change_from_bytes, encode_changes};
 use crate::values::Party;
 
-/// The keys, ledger id, marker secret and changes.
+/// A party file as a tuple for Python: the key locations, the ledger id, the secret with which desks encrypt their
+/// on-ledger records, and the encoded policy changes.
 type PartyFileFields = (Vec<String>, Option<String>, Option<[u8; 32]>, Vec<Vec<u8>>);
 
 /// A key in memory, in an HSM or behind a Python callback.
@@ -31,7 +32,8 @@ impl KeySigner {
     }
 }
 
-/// Returns the key, and its location in a form that is independent of the working directory.
+/// Opens a key file or HSM key, generating a missing key file if `create` is set. The call returns the key and its
+/// absolute path or URI.
 #[pyfunction]
 pub(crate) fn open_key(source: &str, create: bool) -> Fallible<Call> {
     let mut source: KeySource = source.parse()?;
@@ -66,7 +68,8 @@ pub(crate) fn load_party_file(path: PathBuf) -> Fallible<(String, PartyFileField
 pub(crate) fn save_party_file(path: PathBuf, party: &Party, fields: PartyFileFields) -> Fallible<()> {
     let (keys, ledger, marker_secret, changes) = fields;
     let _lock = PartyFile::lock(&path).map_err(|source| PartyFileFault::File { path: path.clone(), source })?;
-    // `save` refuses to replace a file that is invalid or belongs to another party
+    // Start with empty content if loading fails. This is safe, because `save` refuses to overwrite a file that is
+    // invalid or belongs to another party.
     let mut file = PartyFile::load(&path).unwrap_or_else(|_| PartyFile::new(party.0));
     file.party = party.0;
     file.keys = keys.iter().map(|key| key.parse()).collect::<Result<_, _>>()?;

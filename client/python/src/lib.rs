@@ -8,7 +8,8 @@
 //! 2. Asynchronous work runs only on runtime threads of the current process.
 //! 3. Amounts cross the bridge as strings.
 //!
-//! Deliberately absent: settlement logic. `seriatim/_native.pyi` declares this module's types.
+//! This crate deliberately contains no settlement logic. The module's Python types are declared in
+//! `seriatim/_native.pyi`.
 
 mod failure;
 mod runtime;

@@ -31,9 +31,10 @@ impl LocalLedger {
     #[new]
     fn new(name: String) -> Self {
         let ledger = testkit::LocalLedger::new(&name);
-        // without an incarnation, clients cannot detect a restore
+        // Give the test ledger an incarnation id, which clients need to detect a restore from backup.
         ledger.set_incarnation([1; 16]);
-        // applications compute `not_after` from the system's clock
+        // Advance the test ledger's clock to the system time, because applications compute `not_after` deadlines from
+        // the system clock.
         let lag_ms = SystemClock.unix_millis().saturating_sub(ledger.clock().unix_millis());
         ledger.clock().advance(Duration::from_millis(lag_ms));
         Self(ProcessBound::new(LocalState { name, node: ledger.node(), ledger }))

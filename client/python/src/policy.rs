@@ -13,9 +13,10 @@ use pyo3::prelude::*;
 use crate::failure::{Failure, Fallible};
 use crate::signer::Content;
 
-/// The threshold and the keys.
+/// A signing quorum as a tuple for Python: the signature threshold and the public keys.
 type QuorumFields = (u8, Vec<String>);
-/// The spend and admin quorums, the readers, and the recovery quorum with its delay in milliseconds.
+/// A signing policy as a tuple for Python: the spend quorum, the admin quorum, the read-only keys, and the recovery
+/// quorum with its delay in milliseconds.
 type PolicyFields = (QuorumFields, QuorumFields, Vec<String>, Option<(QuorumFields, u64)>);
 /// A pending recovery: its attempt number, new policy, start time in Unix milliseconds, and remaining delay in
 /// milliseconds.
@@ -68,7 +69,8 @@ pub(crate) fn parse_public_key(text: &str) -> Fallible<String> {
     Ok(public_key(text)?.to_string())
 }
 
-/// Returns the change's signing request and its verified signatures.
+/// Decodes a signed policy change and verifies its signatures. Returns the change encoded as a signing request, and the
+/// signatures.
 #[pyfunction]
 pub(crate) fn decode_change(bytes: &[u8]) -> Fallible<(Vec<u8>, Signatures)> {
     let signed = change_from_bytes(bytes)?;

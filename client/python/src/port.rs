@@ -1,8 +1,8 @@
-//! Runs calls for one asyncio event loop.
+//! Runs SDK calls on behalf of one Python asyncio event loop, and delivers their results to it.
 //!
-//! Waking a thread costs more than the rest of the bridge, so both directions are batched. The loop submits many calls as
-//! one task. Completions collect in a queue, and only the first writes to the socket that the loop watches. The queue holds
-//! at most one entry for each submitted call.
+//! Calls and results are batched, because waking a thread is the main cost of crossing between Python and Rust. The
+//! event loop submits many calls as one task. Results collect in a queue, with at most one entry per call, and only the
+//! first queued result wakes the event loop through a socket.
 
 use std::io::{Read, Write};
 use std::mem;
@@ -18,7 +18,8 @@ use seams::sync::Mutex;
 use crate::call::{Call, Completion};
 use crate::runtime::{self, ProcessBound};
 
-/// A call's token, whether it succeeded, and its result or exception.
+/// A finished call as a tuple for Python: the token that identifies the call, a success flag, and the result or
+/// exception.
 type FinishedCall = (u64, bool, Py<PyAny>);
 
 #[pyclass(frozen, module = "seriatim._native")]
@@ -39,7 +40,7 @@ impl Queue {
         completed.extend(completions);
         drop(completed);
         if was_empty {
-            // if the socket is full, the loop wakes anyway
+            // Wake the event loop. Ignore a write error, because a full socket means that a wake-up is already pending.
             drop((&self.writer).write(&[0]));
         }
     }
@@ -59,7 +60,7 @@ impl Port {
         Ok(self.0.get()?.reader.as_raw_fd())
     }
 
-    /// Starts calls, each with a token that identifies its completion.
+    /// Starts a batch of calls. Each call is paired with a numeric token, which is returned with the call's result.
     fn submit(&self, py: Python<'_>, calls: Vec<(u64, Bound<'_, Call>)>) -> PyResult<()> {
         let (queue, running) = (Arc::clone(self.0.get()?), FuturesUnordered::new());
         let chunk = calls.len().max(1);
@@ -77,7 +78,8 @@ impl Port {
 
     fn drain(&self, py: Python<'_>) -> PyResult<Vec<FinishedCall>> {
         let queue = self.0.get()?;
-        // Reading after the queue is emptied could discard the wake-up of a later completion.
+        // Drain the wake-up socket before emptying the queue. The opposite order could discard the wake-up for a later
+        // result.
         drop((&queue.reader).read(&mut [0; 64]));
         let completed = mem::take(&mut *queue.completed.lock());
         let convert = |(token, completion): (u64, Completion)| match completion(py) {

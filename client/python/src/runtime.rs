@@ -1,7 +1,7 @@
 //! The Tokio runtime, which starts on first use in each process.
 //!
-//! A forked child inherits the parent's memory but not its threads, so it starts a runtime of its own. That also reseeds
-//! nonces: their generators are thread-local, and only runtime threads use them.
+//! A forked child inherits the parent's memory but not its threads, so it starts its own runtime. The child therefore
+//! cannot repeat the parent's nonces, because the random generators are local to the runtime threads.
 
 use std::sync::mpsc;
 use std::time::Duration;
@@ -18,7 +18,8 @@ use crate::failure::{Failure, Fallible};
 const WORKERS_MAX: usize = 4;
 /// How long a fork waits for each worker to finish its current poll.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Workers resume after this time, in case another library's fork handler is waiting for a call to finish.
+/// The maximum time that worker threads stay paused for a fork. This prevents a deadlock if another library's fork
+/// handler waits for an SDK call.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The process's runtime. This mutex is locked only while the GIL is held.
@@ -26,7 +27,7 @@ static CURRENT_RUNTIME: Mutex<Option<ProcessRuntime>> = Mutex::new(None);
 
 struct ProcessRuntime {
     process: u32,
-    /// Never dropped, because a shutdown would delay the interpreter's exit.
+    /// The Tokio runtime. It is leaked, because shutting it down would delay the interpreter's exit.
     runtime: &'static Runtime,
     /// The number of forks in progress. Several Python threads can fork concurrently.
     forks: usize,
@@ -46,7 +47,7 @@ pub(crate) fn current(_py: Python<'_>) -> PyResult<&'static Runtime> {
     Ok(runtime)
 }
 
-/// Pauses the workers between tasks, so that the child inherits no process-wide lock in a locked state.
+/// Pauses the runtime's worker threads before a fork, so that the child process does not inherit a held lock.
 #[pyfunction]
 pub(crate) fn before_fork() {
     let mut current = CURRENT_RUNTIME.lock();

@@ -26,7 +26,8 @@ pub(crate) use content::{Content, decode_request};
 /// signer can occupy.
 const REQUESTS_MAX: usize = 16;
 
-/// A signer's id with a request, or with `None` once the signer is no longer used.
+/// An entry in the signing queue: a Python signer's id and a request for it. `None` instead of a request means that the
+/// signer was dropped.
 pub(crate) type Message = (u64, Option<SigningRequest>);
 type Response = Result<[u8; 64], Problem>;
 
@@ -116,7 +117,7 @@ fn invalid_signature() -> Problem {
 
 #[pyclass(frozen, module = "seriatim._native")]
 pub(crate) struct SigningRequest {
-    /// An encoded [`Content`].
+    /// The transaction, read credential or policy change to sign, as an encoded [`Content`].
     #[pyo3(get)]
     content: Vec<u8>,
     responder: ProcessBound<Mutex<Option<Responder>>>,
@@ -153,7 +154,7 @@ impl SigningRequest {
     }
 }
 
-/// The receiving end of a connection's queue. It does not keep the connection alive.
+/// The receiving end of a connection's queue of signing requests. It does not keep the connection alive.
 #[pyclass(frozen, module = "seriatim._native")]
 pub(crate) struct SigningQueue(ProcessBound<Arc<tokio::sync::Mutex<mpsc::UnboundedReceiver<Message>>>>);
 
@@ -166,7 +167,7 @@ impl SigningQueue {
 
 #[pymethods]
 impl SigningQueue {
-    /// The next message, or `None` after the connection has been closed or dropped.
+    /// Waits for the next entry in the signing queue. The call returns `None` once the connection is closed or dropped.
     fn receive(&self) -> Fallible<Call> {
         let receiver = Arc::clone(self.0.get()?);
         Ok(Call::read(async move { Ok(receiver.lock().await.next().await) }))

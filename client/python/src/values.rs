@@ -10,14 +10,14 @@ use pyo3::prelude::*;
 use crate::failure::{Failure, Fallible};
 use crate::keys::KeySigner;
 
-/// The id, decimals and name.
+/// An asset as a tuple for Python: its id, decimals and name.
 pub(crate) type AssetFields = (String, Option<u8>, Option<String>);
-/// The asset and the minor units.
+/// An amount as a tuple for Python: the asset and the quantity in minor units.
 pub(crate) type AmountFields = (AssetFields, String);
-/// The payer, receiver and amount.
+/// A transfer as a tuple for Python: the payer, the receiver and the amount.
 type TransferFields = (String, String, AmountFields);
-/// The state, transaction, batch, terms, transfers, references, expiry, whether it is a repeat, kind and time. Times are in Unix
-/// milliseconds.
+/// A settlement as a tuple for Python: its state, transaction id, batch, terms id, transfers, references, expiry time,
+/// `is_repeat` flag, kind and timestamp. Times are in Unix milliseconds.
 type SettlementFields = (
     &'static str,
     String,

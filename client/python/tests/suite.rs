@@ -80,7 +80,7 @@ fn python_sdk_docs() {
     run("test_docs");
 }
 
-/// Debian installs gevent for its own Python only.
+/// Runs the gevent tests with `/usr/bin/python3`, because Debian installs gevent only for the system interpreter.
 #[test]
 #[ignore = "needs python3-gevent"]
 fn python_sdk_gevent() {

@@ -46,8 +46,8 @@ impl Access {
         }
     }
 
-    /// Connects to one address within `connect_timeout`, not counting the first lookup of its name. `settings` adjusts the
-    /// HTTP/2 settings of the endpoint.
+    /// Opens a gRPC channel to `address` within `connect_timeout`, excluding the time of the first DNS lookup.
+    /// `settings` adjusts the endpoint's HTTP/2 settings.
     ///
     /// # Errors
     /// If the address does not respond, or a certificate is not accepted.

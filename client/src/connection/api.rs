@@ -54,17 +54,17 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         None
     }
 
-    /// Returns a handle on the same connection that adds the ledger's identity to every call, so that nodes of other
-    /// ledgers refuse the call. Returns `None` if this is unsupported, in which case the client checks the node's
+    /// Returns a handle that shares this connection and sends the ledger's identity with every call, so that nodes of
+    /// other ledgers refuse the call. Returns `None` if this is unsupported, in which case the client checks the node's
     /// ledger more often.
     fn addressed(&self, _ledger: Addressee) -> Option<Arc<dyn LedgerApi>> {
         None
     }
 
-    /// Submits and waits for the outcomes.
+    /// Submits transactions and waits for their outcomes.
     fn submit(&self, request: wire::SubmitRequest) -> BoxFuture<'static, Result<wire::SubmitResponse, Problem>>;
 
-    /// Opens a pipeline of submissions.
+    /// Opens a bidirectional stream for pipelined submissions and their results.
     fn submit_batches(&self) -> BoxFuture<'static, Result<BatchStream, Problem>>;
 
     /// Returns the status of a transaction.
@@ -116,7 +116,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         unsupported()
     }
 
-    /// The node's health, and its view of the validators and backups.
+    /// Returns the node's health, and the status of validators and backups as seen by this node.
     #[doc(hidden)]
     fn get_overview(
         &self,
@@ -140,7 +140,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         unsupported()
     }
 
-    /// The statuses of several references.
+    /// Returns the statuses of several settlement references in one call.
     #[doc(hidden)]
     fn get_references(
         &self,
@@ -149,7 +149,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         unsupported()
     }
 
-    /// Finds the event that carries a party's reference.
+    /// Finds the event of the payment or trade that used a party's settlement reference.
     fn find_reference(
         &self,
         _request: wire::FindReferenceRequest,
@@ -157,7 +157,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         unsupported()
     }
 
-    /// Returns the status of a reference, and how far the ledger has pruned references.
+    /// Returns the status of a settlement reference, and the batch up to which the ledger has pruned references.
     fn get_reference(
         &self,
         _request: wire::FindReferenceRequest,
@@ -165,7 +165,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         unsupported()
     }
 
-    /// The description of an asset.
+    /// Returns an asset's description (its name and decimals).
     fn get_asset(
         &self,
         _request: wire::GetAssetRequest,
@@ -173,7 +173,8 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         unsupported()
     }
 
-    /// Returns an asset's description, and whether the asset was used before it was described.
+    /// Returns an asset's description (its name and decimals), and whether the asset was used before the issuer
+    /// published that description.
     fn get_asset_status(
         &self,
         _request: wire::GetAssetRequest,
@@ -181,7 +182,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         unsupported()
     }
 
-    /// An asset's first description with the signatures of the nodes.
+    /// Returns an asset's description (its name and decimals), signed by the nodes.
     fn get_signed_description(
         &self,
         _request: wire::GetAssetRequest,
@@ -189,7 +190,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         unsupported()
     }
 
-    /// The current signing policies of some parties.
+    /// Returns the current signing policies of the requested parties.
     fn get_policies(
         &self,
         _request: wire::GetPoliciesRequest,
@@ -197,7 +198,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         unsupported()
     }
 
-    /// A page of a party's committed policy changes.
+    /// Lists one page of a party's committed signing policy changes.
     fn list_policy_changes(
         &self,
         _request: wire::ListPolicyChangesRequest,
@@ -205,7 +206,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         unsupported()
     }
 
-    /// The policy that a party had at a log position, with the signatures of the nodes.
+    /// Returns a node-signed statement of the signing policy that a party had at a given log position.
     fn get_policy_statement(
         &self,
         _request: wire::GetPolicyStatementRequest,
@@ -253,7 +254,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         unsupported()
     }
 
-    /// How much of the ledger is proved.
+    /// Returns the provers' progress in proving the ledger's batches.
     fn get_proof_status(
         &self,
         _request: wire::GetProofStatusRequest,
@@ -261,7 +262,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         unsupported()
     }
 
-    /// Which batches are proved and archived.
+    /// Returns the ranges of batches that have been proved and archived.
     #[doc(hidden)]
     fn get_coverage(
         &self,
@@ -270,7 +271,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         unsupported()
     }
 
-    /// The roots of complete subtrees of the Merkle log.
+    /// Returns the root hashes of complete subtrees of the Merkle log.
     #[doc(hidden)]
     fn get_subtrees(
         &self,
@@ -285,7 +286,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         unsupported()
     }
 
-    /// The settings that governors decide, and the changes that they have signed.
+    /// Returns the settings that governors control, and the configuration changes that they have signed.
     fn get_governance(
         &self,
         _request: wire::GetGovernanceRequest,
@@ -301,6 +302,6 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         unsupported()
     }
 
-    /// The cluster's description.
+    /// Returns the cluster's metadata, including its identity, limits and members.
     fn get_cluster(&self, request: wire::GetClusterRequest) -> BoxFuture<'static, Result<wire::ClusterInfo, Problem>>;
 }

@@ -1,4 +1,4 @@
-//! The archive of a ledger's log, as provers and auditors read it. The crate `backup` implements it.
+//! The interface through which provers and auditors read a ledger's archived log. The `backup` crate implements it.
 //!
 //! An archive is no more trusted than a node: its batches are replayed, and its hashes are checked against signed heads.
 //!
@@ -35,22 +35,23 @@ pub trait LogArchive: Debug + Send + Sync {
 /// A summary of an archive.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ArchiveContents {
-    /// The stored batches.
+    /// The numbers of the batches that the archive stores.
     pub batches: BatchSet,
     /// The number of the last stored attestation.
     pub last_attestation: u64,
     /// The incarnation of the cluster that writes the archive; empty if it is unknown.
     pub incarnation: Vec<u8>,
-    /// The restores in the archived history, oldest first.
+    /// The occasions on which the ledger was restored from a backup during the archived history, oldest first.
     pub restores: Vec<ArchivedRestore>,
 }
 
-/// A restore from a backup.
+/// The archive's record of one restore of the ledger from a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ArchivedRestore {
     /// The last batch that survived the restore.
     pub restored_batch: u64,
-    /// The last batch that the old cluster archived. It may have committed later ones.
+    /// The last batch that was archived before the restore. The cluster may have committed later batches without
+    /// archiving them.
     pub previous_last_batch: u64,
 }
 
@@ -80,7 +81,8 @@ impl ArchiveContents {
 /// Assembles a Merkle proof from the subtree hashes in the nodes and the archive. The caller must verify the proof.
 ///
 /// # Errors
-/// If a source fails, or with `PositionUnavailable` if neither has a needed subtree.
+/// Fails if reading from the nodes or the archive fails. Returns `PositionUnavailable` if neither has a required
+/// subtree.
 pub async fn assemble_proof(
     plan: Option<ProofPlan>,
     archive: &dyn LogArchive,
@@ -101,7 +103,8 @@ pub async fn assemble_proof(
     plan.assemble(&hashes).ok_or_else(unavailable)
 }
 
-/// Like [`Client::consistency`], for sizes that the nodes may have pruned.
+/// Builds a Merkle consistency proof between two log sizes. Unlike [`Client::consistency`], it uses the archive for
+/// history that the nodes have pruned.
 ///
 /// # Errors
 /// Returns the same errors as [`assemble_proof`].

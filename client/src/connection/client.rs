@@ -62,12 +62,13 @@ pub(crate) use submit::{definite_decisions, single_outcome, timeout_millis};
 
 /// The default deadline of a call.
 const DEFAULT_DEADLINE: Duration = Duration::from_secs(30);
-/// The default validity period of a transaction. It is longer than a call takes, and short enough that an unknown
-/// outcome is resolved while the caller is still waiting.
+/// The default validity period of a transaction. It exceeds the default call deadline, but is short enough that a
+/// caller can wait for the transaction to expire in order to resolve an unknown outcome.
 const DEFAULT_VALIDITY: Duration = Duration::from_secs(120);
-/// Every attempt gets at least this much time, unless the deadline comes first.
+/// The minimum timeout for one attempt of a call, unless the call's deadline is earlier.
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
-/// The bounds of [`ClientBuilder::patience`].
+/// The smallest failover timeout for an unresponsive node that [`ClientBuilder::patience`] accepts. Smaller values are
+/// raised to this minimum.
 const SILENCE_TIMEOUT_MIN: Duration = Duration::from_millis(10);
 const SILENCE_TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
 
@@ -77,13 +78,12 @@ pub struct Client {
     shared: Arc<ClientInner>,
     /// The parties whose read credentials this client sends, or `None` to send all credentials.
     readers: Option<Arc<[Party]>>,
-    /// The source of consistency proofs that the nodes have pruned.
+    /// The log archive, used to build consistency proofs for history that the nodes have pruned.
     archive: Option<Arc<dyn crate::connection::archive::LogArchive>>,
 }
 
-/// The largest correction, in milliseconds, that the client applies when the ledger's clock is ahead of the local
-/// clock. The limit stops a node that reports a false time from making the client build transactions that no node
-/// accepts.
+/// The maximum clock skew correction, in milliseconds, for a ledger clock that is ahead of the local clock. Without
+/// this limit, a node that reports a false time could make the client's transactions invalid.
 const CLOCK_SKEW_MS_MAX: u64 = 3_600_000;
 
 #[derive(Debug)]
@@ -93,7 +93,7 @@ struct ClientInner {
     endpoints: Range<usize>,
     /// The number of primary endpoints. The remaining endpoints are fallbacks.
     primary_count: usize,
-    /// The position of the endpoint in use, modulo the number of endpoints.
+    /// A counter that selects the current endpoint. Its value modulo the number of endpoints is the endpoint's index.
     current_endpoint: AtomicUsize,
     prefers_leader: bool,
     endpoint_search: Mutex<BackgroundSearch>,
@@ -105,7 +105,8 @@ struct ClientInner {
     cluster: Arc<ClusterCache>,
     credentials: Arc<ReadCredentials>,
     policies: Arc<PolicyCache>,
-    /// Present if the client signs the heads that it observes.
+    /// The ledger heads that the client has observed, or `None` unless [`ClientBuilder::sign_observed_head`] is
+    /// enabled.
     heads: Option<Arc<ObservedHeads>>,
     /// How long calls are retried if no node has ever responded.
     first_contact_timeout: Duration,
@@ -165,8 +166,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Adds nodes for failover. The client makes its first call to one of the other endpoints. Invalid addresses are ignored, so the
-    /// member list that a node reports can be passed unchecked.
+    /// Adds fallback nodes for failover. The client never starts with a fallback node. Invalid addresses are ignored,
+    /// so the member list that a node reports can be passed without validation.
     #[must_use]
     pub fn fallback_endpoints<A: Into<String>>(mut self, addresses: impl IntoIterator<Item = A>) -> Self {
         self.fallbacks.extend(addresses.into_iter().map(Into::into));
@@ -181,7 +182,7 @@ impl ClientBuilder {
         self
     }
 
-    /// Adds a node that is not reached over gRPC, but in the same process or in a simulation.
+    /// Adds an in-process or simulated node, which the client calls directly instead of over gRPC.
     #[must_use]
     pub fn node(mut self, node: Arc<dyn LedgerApi>) -> Self {
         self.nodes.push(node);
@@ -211,8 +212,8 @@ impl ClientBuilder {
         self
     }
 
-    /// How long a [`crate::Signer`] or co-signer may take for one signature. After that, the operation fails with error 317, and its
-    /// transaction is not sent.
+    /// Sets how long a [`crate::Signer`] or co-signer may take for one signature. After this timeout, the operation
+    /// fails with error 317, and its transaction is not sent.
     ///
     /// By default, a signer has until the transaction [expires](Self::validity), and at least the [deadline](Self::deadline). For a
     /// read credential, the default is [`RetryPolicy::attempt_max`], after which the signer is asked again.
@@ -249,9 +250,9 @@ impl ClientBuilder {
         self
     }
 
-    /// Whether the client signs the latest head that it has observed into each transaction with one signer. That head covers every
-    /// outcome that the client had received, so provers and auditors can check real-time order without trusting the nodes. Heads
-    /// arrive with responses, so this costs no extra round trip. Default: false.
+    /// Sets whether each single-signer transaction includes the latest ledger head that the client has observed. That
+    /// head covers every outcome received so far, so provers and auditors can check real-time order without trusting
+    /// the nodes. Heads arrive with responses, so this costs no extra round trip. Default: false.
     ///
     /// The option applies to accounts, strategies, [`Client::begin`] and [`Client::prepare_command`]. Accounts and strategies rebuild a
     /// transaction whose head was pruned. If the ledger has lost an observed head, they all fail with
@@ -262,7 +263,7 @@ impl ClientBuilder {
         self
     }
 
-    /// How calls are retried.
+    /// Sets the policy for retrying failed calls.
     #[must_use]
     pub const fn retries(mut self, policy: RetryPolicy) -> Self {
         self.policy = policy;
@@ -284,7 +285,7 @@ impl ClientBuilder {
         self
     }
 
-    /// Accepts a time that is far ahead of the local clock only if two endpoints report it.
+    /// Makes the client confirm a large clock skew with a second endpoint before it corrects its own time.
     pub(crate) const fn confirm_time(mut self) -> Self {
         self.confirms_time = true;
         self
@@ -320,7 +321,7 @@ impl ClientBuilder {
         if endpoints.is_empty() {
             return Err(ConfigurationFault::NoEndpoints);
         }
-        // spread clients that have the same list over its nodes
+        // Start at a random endpoint, so that clients with the same endpoint list spread their load across the nodes.
         let start = usize::try_from(next_u64(&*self.entropy) >> 32).unwrap_or_default() % endpoints.len();
         let primary_count = endpoints.len();
         for address in self.fallbacks {
@@ -390,7 +391,8 @@ impl Client {
         self.shared.endpoints.clone().map(client).collect()
     }
 
-    /// A client with the same connections and policies. It holds no signers, so a signer can own it without a reference cycle.
+    /// Returns a client that shares this client's connections and signing policy cache, but has no signers. A signer
+    /// can own it without creating a reference cycle.
     pub(crate) fn without_signers(&self) -> Self {
         let shared = ClientInner {
             primary_count: self.shared.primary_count,
@@ -441,7 +443,7 @@ impl Client {
     fn context_for_cluster(&self, cluster: &Cluster) -> Context {
         let now = self.now();
         let validity = saturating::millis(self.shared.validity);
-        // use at most half of the ledger's maximum, to leave a margin for clock skew
+        // Limit the validity period to half of the ledger's maximum, to leave a margin for clock skew.
         let validity = validity.min(cluster.limits.validity_ms_max / 2);
         Context {
             identity: cluster.identity,
@@ -451,7 +453,8 @@ impl Client {
         }
     }
 
-    /// Starts a transaction. With [`ClientBuilder::sign_observed_head`], this call chooses its head.
+    /// Starts building a transaction. If [`ClientBuilder::sign_observed_head`] is enabled, the ledger head to include
+    /// is chosen now.
     ///
     /// # Errors
     /// If the client needs the ledger's identity or a head and no node responds in time, or the ledger has lost an observed head.
@@ -460,8 +463,8 @@ impl Client {
         Ok(TransactionBuilder::with_observed_head(context, head))
     }
 
-    /// Prepares a command, optionally with a reference of one of its payers. Unlike [`Prepared::command_as`], this applies
-    /// [`ClientBuilder::sign_observed_head`].
+    /// Prepares a command (a transaction whose inputs the ledger selects), optionally with a payer's settlement
+    /// reference. Unlike [`Prepared::command_as`], this method honours [`ClientBuilder::sign_observed_head`].
     ///
     /// # Errors
     /// If [`Self::begin`] would fail, or the command breaks a ledger rule.
@@ -476,7 +479,8 @@ impl Client {
 
     pub(crate) async fn context_and_head(&self) -> Result<(Context, ObservedHead), Problem> {
         let cluster = self.cluster().await?;
-        // waiting for a head must not use up the transaction's validity
+        // Get the head before computing the expiry time, so that waiting for it does not shorten the transaction's
+        // validity period.
         let head = self.head_to_sign(&cluster.limits).await?;
         Ok((self.context_for_cluster(&cluster), ObservedHead(head)))
     }
@@ -513,12 +517,14 @@ impl Client {
         )
     }
 
-    /// Learns the ledger's time from an outcome. Otherwise, a client whose clock is behind would build expired transactions.
+    /// Updates the client's estimate of ledger time from an outcome, so that a client whose clock is behind does not
+    /// build already expired transactions.
     pub(crate) fn learn_time(&self, outcome: &Outcome) {
         let log_time = match outcome {
             Outcome::Committed { record, .. } | Outcome::Rejected { record: Some(record), .. } => record.log_time,
             Outcome::Rejected { rejection: Rejection::Expired { log_time }, .. } => *log_time,
-            // the local clock has since been corrected, so the recorded skew no longer applies
+            // Reset the recorded clock skew. An expiry too far in the future suggests that the local clock has since
+            // been corrected.
             Outcome::Rejected { rejection: Rejection::ValidityTooLong { .. }, .. } => {
                 return self.shared.clock_skew_ms.store(0, Ordering::Relaxed);
             }
@@ -533,18 +539,19 @@ impl Client {
         Instant::now() + self.shared.deadline
     }
 
-    /// Returns the position of the endpoint in use. Pass the position to [`Self::fail_over_from`] if the endpoint
-    /// fails.
+    /// Returns the client's position in its round-robin endpoint rotation, which identifies the endpoint in use. Pass
+    /// the position to [`Self::fail_over_from`] if that endpoint fails.
     pub(crate) fn endpoint(&self) -> usize {
         self.shared.current_endpoint.load(Ordering::Relaxed)
     }
 
-    /// Converts an endpoint position to an index in the endpoint table.
+    /// Converts a position in the round-robin endpoint rotation to an index in the endpoint table.
     fn table_index(&self, position: usize) -> usize {
         self.shared.endpoints.start + position % self.shared.endpoints.len()
     }
 
-    /// Which endpoint new calls go to, counted from 0. It changes when a node fails, and when the client finds a faster one.
+    /// Returns the zero-based index of the endpoint that receives new calls. The index changes on failover, and when
+    /// the client finds a faster endpoint.
     #[must_use]
     pub fn endpoint_in_use(&self) -> usize {
         self.endpoint() % self.shared.endpoints.len()
@@ -568,7 +575,7 @@ impl Client {
     fn switch_endpoint(&self, position: usize, next: usize) {
         let count = self.shared.endpoints.len();
         let if_unchanged = |current: usize| (current % count == position % count).then_some(next);
-        // if this fails, another call has switched already
+        // Ignore a failed update, which means that a concurrent call has already switched endpoints.
         let _moved = self.shared.current_endpoint.fetch_update(Ordering::Relaxed, Ordering::Relaxed, if_unchanged);
     }
 
@@ -585,7 +592,7 @@ impl Client {
         pause.max(clamp_wait(problem.retry_after.unwrap_or_default()))
     }
 
-    /// A pause with jitter that grows with the number of earlier rounds.
+    /// Returns a backoff delay with jitter. The delay grows with `rounds`, the number of retries so far.
     pub(crate) fn jittered_pause(&self, rounds: u32) -> Duration {
         self.shared.policy.pause(rounds, &*self.shared.entropy)
     }
@@ -632,7 +639,7 @@ mod tests {
         let bank = Account::open(&client, Key::from_seed([1; 32])).await.unwrap();
         let issued = bank.issue("USD".parse().unwrap(), bank.party(), Quantity::new(5)).await.unwrap();
         assert!(issued.is_committed(), "{issued:?}");
-        // the false time must not make the client refuse transactions that are still valid
+        // The false time that the node reported must not make the client refuse transactions that are still valid.
         assert_eq!(client.time_lower_bound().unix_millis(), local.clock().unix_millis());
     }
 }

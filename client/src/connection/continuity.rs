@@ -1,11 +1,13 @@
-//! Checks that the ledger continues a history that was read earlier. Event cursors and the desk's journal rely on this.
+//! Checks that the ledger's log still extends a previously read history. Event cursors and the desk's journal rely on
+//! this check.
 
 use ledger::{Hash, Head, Sequence};
 use proto::{Problem, ProblemKind};
 
 use crate::connection::client::Client;
 
-/// Whether the log at `newest` begins with the log of this size and root. Returns `None` if that part was pruned.
+/// Returns whether the log with this `size` and Merkle `root` is a prefix of the log at the head `newest`. Returns
+/// `None` if that part of the history was pruned.
 ///
 /// # Errors
 /// If no node responds in time.

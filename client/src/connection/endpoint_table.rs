@@ -5,7 +5,8 @@
 //! streams.
 //!
 //! Invariants:
-//! 1. The ledger in use never changes, except that it may gain its first incarnation.
+//! 1. The ledger that the client uses never changes, except that a ledger without an incarnation id may be assigned
+//!    one.
 //! 2. An endpoint that supports probes receives no other call until it has shown that it serves that ledger.
 
 mod failure_detector;
@@ -31,16 +32,16 @@ pub(crate) use survey::find_ledger_mismatch;
 
 /// The time after which a probe is abandoned, so that a new probe can start.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The idle time after which a node that does not check each call's incarnation is probed again, because another node
-/// may have taken over its address.
+/// The idle time after which an endpoint is probed again, because another node may have taken over its address. Applies
+/// only to nodes that do not check the ledger's incarnation on every call.
 const UNCHECKED_IDLE_MAX: Duration = Duration::from_secs(1);
-/// How often a node that does not check each call's incarnation is probed while in use. This lets the client detect the
-/// ledger's first incarnation.
+/// How often an endpoint in use is probed again, so that the client notices when the ledger is first assigned an
+/// incarnation. Applies only to nodes that do not check the incarnation on every call.
 const UNCHECKED_AGE_MAX: Duration = Duration::from_secs(5);
 
 type ProbeFuture = BoxFuture<'static, Result<Arc<wire::ClusterInfo>, Problem>>;
 
-/// A client's endpoints, which are numbered from 0.
+/// A client's endpoints, indexed from 0, with the ledger that each one serves and whether it is responsive.
 #[derive(Debug)]
 pub(crate) struct EndpointTable {
     nodes: Vec<Arc<dyn LedgerApi>>,
@@ -53,7 +54,7 @@ pub(crate) struct EndpointTable {
 
 #[derive(Debug)]
 struct EndpointTableState {
-    /// The ledger in use, once the initial survey of the endpoints has identified it.
+    /// The ledger that the client uses, or `None` until the initial probes of the endpoints have identified it.
     ledger: Option<Addressee>,
     endpoints: Vec<EndpointState>,
     /// The number of failovers from unresponsive nodes since any node last responded to a call.
@@ -72,8 +73,8 @@ struct EndpointState {
     is_mismatch_logged: bool,
 }
 
-/// The shortest probe round trip since the endpoint last failed. The minimum is used so that load is not mistaken for
-/// distance. Clones share the value.
+/// The shortest round-trip time measured to an endpoint since it last failed. Using the minimum prevents a busy node
+/// from appearing far away. Clones share the value.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ShortestRoundTrip(Arc<Mutex<Option<Duration>>>);
 
@@ -88,7 +89,7 @@ impl ShortestRoundTrip {
     }
 }
 
-/// A node that has shown that it serves the ledger in use.
+/// A node that has been verified to serve the client's ledger.
 #[derive(Debug)]
 struct AdmittedNode {
     node: Arc<dyn LedgerApi>,
@@ -128,8 +129,8 @@ impl EndpointTable {
         admitted.as_ref().filter(|it| it.checks_incarnation || is_recent(it)).map(|it| Arc::clone(&it.node))
     }
 
-    /// Verifies that the endpoint serves the ledger in use, and returns its node. The first call selects that ledger. A
-    /// failure leaves the ledger unchanged, because only probes are sent.
+    /// Verifies that the endpoint serves the client's ledger, and returns its node. The first call also selects that
+    /// ledger. A failed call is safe to retry, because it sends only read-only probes.
     pub(crate) async fn admit(&self, endpoint: usize) -> Result<Arc<dyn LedgerApi>, AttemptFailure> {
         let has_ledger = self.state.lock().ledger.is_some();
         let found = match has_ledger {
@@ -137,8 +138,8 @@ impl EndpointTable {
             false => self.survey().await?.swap_remove(endpoint).map(|(_, node)| node),
         };
         match found {
-            // a mock or a single-service proxy may not support `GetCluster`; a node behind a proxy still checks each
-            // call
+            // Use the node without verifying it, because a mock or a single-service proxy may not support `GetCluster`.
+            // A node behind a proxy still checks the expected ledger on each call.
             Err(problem) if problem.kind == ProblemKind::Unsupported => {
                 let node = &self.nodes[endpoint];
                 Ok(self
@@ -156,7 +157,7 @@ impl EndpointTable {
             .map_or(Ok(()), |required_ledger| Addressee::served_by(info)?.admit(&info.cluster_name, &required_ledger))
     }
 
-    /// The ledger in use, once a node has been admitted.
+    /// Returns the ledger that the client uses, or `None` if no endpoint has been verified yet.
     pub(crate) fn ledger(&self) -> Option<Addressee> {
         self.state.lock().ledger
     }
@@ -173,7 +174,8 @@ impl EndpointTable {
         state.endpoints[endpoint].mark_responsive();
     }
 
-    /// Records that a call or a stream has failed. The next connection may lead to another node.
+    /// Records that a call or a stream has failed. If the error requires a failover, the endpoint must be verified
+    /// again, because its next connection may reach another node.
     pub(crate) fn record_failure(&self, endpoint: usize, problem: &Problem) {
         if problem.retry() == Retry::Elsewhere {
             let endpoint_state = &mut self.state.lock().endpoints[endpoint];
@@ -185,7 +187,7 @@ impl EndpointTable {
         self.state.lock().endpoints[endpoint].round_trip.clone()
     }
 
-    /// Probes a node, and admits it if it serves the ledger in use.
+    /// Probes an endpoint, and marks its node as verified if it serves the client's ledger.
     async fn probe_and_admit(&self, endpoint: usize) -> Result<Arc<dyn LedgerApi>, Problem> {
         let info = self.shared_probe(endpoint).await?;
         self.verify_ledger(endpoint, &info).map(|(_, node)| node)
@@ -203,7 +205,8 @@ impl EndpointTable {
         probe
     }
 
-    /// Admits a node if its cluster information matches the ledger in use, and otherwise returns the mismatch.
+    /// Marks a node as verified if its cluster information matches the client's ledger. Otherwise, returns the mismatch
+    /// as an error.
     fn verify_ledger(
         &self,
         endpoint: usize,
@@ -228,7 +231,7 @@ impl EndpointTable {
             return Err(problem);
         }
         if state.ledger != Some(served) {
-            // the ledger has gained its first incarnation, so the other endpoints must be verified again
+            // Record the ledger's newly assigned incarnation id. The other endpoints must be verified again against it.
             state.ledger = Some(served);
             state.endpoints.iter_mut().for_each(|endpoint_state| endpoint_state.admitted = None);
         }
@@ -242,7 +245,7 @@ impl EndpointTable {
         Ok((served, node))
     }
 
-    /// The name of an endpoint in messages.
+    /// Returns the name by which log and error messages refer to an endpoint.
     pub(crate) fn name(&self, endpoint: usize) -> String {
         self.nodes[endpoint].address().map_or_else(|| format!("endpoint {endpoint}"), str::to_owned)
     }
@@ -277,8 +280,8 @@ fn no_response_error(name: &str) -> Problem {
     Problem::new(ProblemKind::Unreachable, with_lookup_problem(name, &format!("{name}: the node does not respond")))
 }
 
-/// Converts a probe's error to an error with no effect on the ledger, because the call that waited for the probe was
-/// never sent.
+/// Replaces a probe error that implies an unknown outcome with `Unreachable`. The call that waited for the probe was
+/// never sent, so it cannot have changed the ledger.
 fn without_effect(problem: Problem) -> Problem {
     match problem.effect() {
         Effect::None => problem,

@@ -28,16 +28,19 @@ use crate::connection::route::{ConfigurationFault, Route, connection_error};
 
 /// The maximum size of a gRPC message. A bundle of submissions (4 MiB) fits, with room for larger limits later.
 const MESSAGE_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Nodes in the same region accept a connection within milliseconds. After this long, the next endpoint is worth trying.
+/// How long to wait for a connection before trying the next endpoint. Nodes in the same region accept a connection
+/// within milliseconds.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The default interval at which a silent connection with open calls is pinged. The connection is closed if a ping
 /// times out. Connections without calls are not pinged, because strict proxies respond with `too_many_pings`.
 pub(crate) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// HTTP/2 flow-control windows: room for several messages of submissions in flight over any distance.
+/// The HTTP/2 flow-control window of a stream. It allows several messages of submissions in flight, even on a
+/// high-latency link.
 const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
-/// Messages queued in a pipeline before sending waits. Each may hold many submissions, so a few are enough.
+/// The number of messages that a submission stream buffers before the sender must wait. A few are enough, because each
+/// message can contain many submissions.
 const PIPELINE_MESSAGES: usize = 4;
 
 /// A gRPC client for one node.
@@ -52,7 +55,8 @@ pub(crate) struct GrpcNode {
 }
 
 impl GrpcNode {
-    /// A node at `address` (`host:port` or a URI). Connects on first use; must be called on a runtime.
+    /// Creates a client for the node at `address` (`host:port` or a URI), which connects on first use. Must be called
+    /// on a tokio runtime.
     pub(crate) fn new(
         address: &str,
         tls: Option<&Identity>,
@@ -102,7 +106,7 @@ fn problem(address: &str, status: &Status) -> Problem {
         }
         source = error.source();
     }
-    // this error means that the server speaks another protocol, so it is not a node
+    // An invalid HTTP/2 frame size means that the server speaks another protocol, so it is not a Seriatim node.
     if status.message().contains("frame with invalid size") {
         return Problem::new(ProblemKind::Unreachable, format!("{address}: the server there is not a node"));
     }
@@ -117,7 +121,8 @@ fn into_message<T>(address: &str, result: Result<Response<T>, Status>) -> Result
 /// rather than as an unknown outcome.
 fn failed_read(address: &str, is_secured: bool, status: &Status) -> Problem {
     match problem(address, status) {
-        // a status with a source error comes from the transport, not from the node
+        // Report a transport failure as unreachable. A status that has a source error comes from the transport, not
+        // from the node.
         broken if broken.kind == ProblemKind::OutcomeUnknown && status.source().is_some() => {
             let hint = if is_secured { "" } else { " (if it uses TLS, set --tls-ca or `ClientBuilder::tls`)" };
             Problem::new(ProblemKind::Unreachable, format!("{address}: the connection broke{hint}"))
@@ -225,7 +230,8 @@ impl LedgerApi for GrpcNode {
                         call.record_node(response.get_ref());
                         return Ok(response.into_inner());
                     }
-                    // this call decides whether the endpoint is reachable, and the new connection shows that it is
+                    // Retry on the replacement connection. An error from this probe would mark the endpoint as
+                    // unreachable, although the client has just reconnected to it.
                     Err(_) if call.is_replaced() => {}
                     Err(status) => return Err(failed_read(&node.address, node.is_secured, &status)),
                 }

@@ -1,7 +1,8 @@
 //! Reads all of a party's holdings. Anyone can send outputs and assets to a party, so their number is unbounded.
 //!
-//! A node serves each page from its newest state. A transaction between two pages could therefore be counted twice, or not at
-//! all. The updates from the first page's head to the last page's head are applied to correct that.
+//! A node serves each page from its newest state, so a transaction that commits between two pages could be counted
+//! twice or missed. To correct this, the client applies all updates that committed between the first page and the last
+//! page.
 
 mod inputs;
 
@@ -21,24 +22,26 @@ use crate::connection::client::{Client, Watch};
 pub(crate) use inputs::skip_overflowing;
 pub use inputs::{Merge, quantity_of, select_inputs};
 
-/// Outputs per page: the most that a node returns, about 200 KiB.
+/// The number of outputs requested per page of holdings. This is the maximum that a node returns, about 200 KiB.
 pub const PAGE_OUTPUTS: u32 = 1_000;
-/// Concurrent lookups for one listing: about a quarter of the calls that a node allows on one connection.
+/// The maximum number of concurrent lookups while listing a party's holdings. This is about a quarter of the concurrent
+/// calls that a node allows on one connection.
 pub const LOOKUPS_MAX: usize = 250;
-/// The maximum number of lookups that are each made linearizable. A larger set shares one linearizable read, which adds
-/// a round trip but reduces load on the leader.
+/// The maximum number of assets for which each lookup uses its own linearizable read. Above this number, the lookups
+/// share one linearizable read, which adds a round trip but reduces load on the leader.
 const LINEARIZABLE_LOOKUPS_MAX: usize = 16;
 
 /// Accumulates an owner's unspent outputs, for callers that do not need to keep all of them in memory.
 pub trait Accumulator: Default + Send {
-    /// Adds a page. No output is on two pages.
+    /// Adds one page of unspent outputs. Each output appears on at most one page.
     fn add_page(&mut self, outputs: Vec<LiveOutput>);
 
     /// Records that an output was created or spent during the read. A page may already reflect the change.
     fn set_unspent(&mut self, output: &LiveOutput, is_unspent: bool);
 }
 
-/// The owner's unspent outputs, exactly as of the returned head. That head is at least as new as the start of the call.
+/// Returns a consistent snapshot of the owner's unspent outputs, and the head at which it was taken. The snapshot
+/// reflects every transaction that committed before the call.
 ///
 /// # Errors
 /// If no node responds in time.
@@ -50,7 +53,8 @@ pub async fn snapshot(client: &Client, owner: &Party) -> Result<(Vec<LiveOutput>
     Ok((listed, head))
 }
 
-/// As [`snapshot`], but passes the outputs to an accumulator.
+/// Reads a consistent snapshot of the owner's unspent outputs like [`snapshot`], but passes the outputs to an
+/// accumulator instead of collecting them.
 ///
 /// # Errors
 /// If no node responds in time.
@@ -63,7 +67,7 @@ pub async fn accumulate<A: Accumulator>(client: &Client, owner: &Party) -> Resul
         let mut apply = |update: &Update| {
             let created = update.created.iter().map(|output| (output, true));
             let spent = update.consumed.iter().map(|consumed| (&consumed.output, false));
-            // an update also reports the allocations of counterparties
+            // Select the owner's outputs, because an update also reports the allocations of counterparties.
             for (output, is_unspent) in created.chain(spent).filter(|(output, _)| output.contract.holder() == *owner) {
                 outputs.set_unspent(output, is_unspent);
             }
@@ -77,8 +81,9 @@ pub async fn accumulate<A: Accumulator>(client: &Client, owner: &Party) -> Resul
     }
 }
 
-/// The descriptions of those assets that have one, including all that were committed before the call. Takes at most five
-/// sequential round trips for 1,000 assets. Nodes before protocol version 5 have no descriptions.
+/// Returns the description (name and decimals) of each asset, omitting assets that have no description. Includes every
+/// description committed before the call, and takes at most five sequential round trips for 1,000 assets. Nodes before
+/// protocol 5 store no descriptions.
 ///
 /// # Errors
 /// If no node responds in time.
@@ -103,7 +108,7 @@ pub async fn descriptions(
     Ok(described)
 }
 
-/// Reads all pages of an owner's outputs. Returns the heads of the first page and the last.
+/// Reads all pages of an owner's outputs. Returns the ledger heads at which the first and last pages were read.
 pub(crate) async fn read_pages(
     client: &Client,
     owner: &Party,

@@ -1,5 +1,5 @@
-//! Decides whether a write repeats an earlier one. [`crate::settle`] and the wallet share these rules, and the desk shares
-//! their comparison of legs, so that none of them pays again for a reference that another has used.
+//! Decides whether an operation repeats an earlier operation. [`crate::settle`] and the wallet share these rules, and
+//! the desk compares legs in the same way, so a payment made with one of these tools is not paid again by another.
 
 use ledger::reference_retention::ReferenceStatus;
 use ledger::{EventKind, Leg, Party, SettlementEvent, SettlementReference};
@@ -10,8 +10,8 @@ use crate::connection::client::Client;
 use crate::transaction::netted::as_netted_payment;
 use crate::transaction::text::ReferenceForms;
 
-/// Looks up each spelling of a reference, and returns the status of the first that the party has used, or else the
-/// status of the normalised spelling. The read is linearizable.
+/// Looks up a reference under each of its spellings, with linearizable reads. Returns the status of the first spelling
+/// that the party has used, or the status of the normalised spelling if none is used.
 ///
 /// # Errors
 /// If no node responds in time.
@@ -19,7 +19,8 @@ pub async fn find(client: &Client, party: &Party, forms: &ReferenceForms) -> Res
     find_with(forms, |form| client.reference_status(party, form, Consistency::Linearizable)).await
 }
 
-/// Like [`find`], but reads each reference's status through `status_of`.
+/// Looks up a settlement reference under each of its spellings, like [`look_up_reference`], but fetches each status
+/// through the `status_of` callback.
 pub(crate) async fn find_with<'a, E, F: Future<Output = Result<ReferenceStatus, E>>>(
     forms: &'a ReferenceForms,
     status_of: impl Fn(&'a SettlementReference) -> F,

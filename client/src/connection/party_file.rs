@@ -1,7 +1,8 @@
 //! Party files, which record the locations of a party's keys.
 //!
-//! A founding key's file identifies its party. A policy key does not, so `NAME.party` records the party beside its keys. It
-//! also keeps the party's committed policy changes, which reveal and repair a rollback of the ledger.
+//! A founding key identifies its party, but a signing policy's key does not, so the file `NAME.party` records which
+//! party its keys sign for. The file also stores the party's committed policy changes, which are used to detect and
+//! repair a rollback of the ledger.
 
 mod fault;
 mod history;
@@ -48,15 +49,16 @@ pub struct PartyFile {
     /// The locations of the party's keys. Paths in this field are relative to the working directory; in the saved file,
     /// they are relative to the party file's directory.
     pub keys: Vec<KeySource>,
-    /// The secret from which a desk derives the ledger markers for the party's holds and cancellations. Only the
+    /// The secret that a desk uses to name and encrypt the party's on-ledger hold and cancellation records. Only the
     /// founding key can derive the secret.
     pub marker_secret: Option<[u8; 32]>,
     /// The party's committed policy changes, oldest first.
     pub changes: Vec<SignedPolicyChange>,
-    /// The public halves of the listed keys that are opened only when needed: HSM keys and admin keys.
+    /// The public keys of the file's HSM keys and admin keys, stored so that those private keys are opened only when
+    /// needed.
     public_keys: Vec<(KeySource, PublicKey)>,
-    /// The keys that were added or retired by discarded policy changes. The ledger no longer records that these keys
-    /// are unsafe.
+    /// Keys that are considered unsafe because a discarded policy change added or retired them. The owner discarded
+    /// those changes after a ledger restore lost them, so only this file still records the keys.
     #[doc(hidden)]
     pub discarded_keys: BTreeSet<PublicKey>,
     /// The last policy change that was started with this file. Cleared when the party's policy changes.
@@ -68,7 +70,7 @@ pub struct PartyFile {
 }
 
 impl PartyFile {
-    /// A party without keys.
+    /// Creates a party file in memory, with no keys listed.
     #[must_use]
     pub const fn new(party: Party) -> Self {
         Self {
@@ -90,7 +92,8 @@ impl PartyFile {
         if key.extension().is_some_and(|extension| extension == "key" || extension == EXTENSION) {
             return key.with_extension(EXTENSION);
         }
-        // `bank.eu` and `bank.us` must not share a file.
+        // Append the extension instead of replacing it, so that keys named `bank.eu` and `bank.us` get different party
+        // files.
         let mut name = key.as_os_str().to_owned();
         name.push(format!(".{EXTENSION}"));
         name.into()
@@ -126,7 +129,8 @@ impl PartyFile {
         Ok(Some(beside))
     }
 
-    /// Loads the file that [`Self::locate`] finds. A founding key without a party file yields its party with that one key.
+    /// Loads the party file that [`Self::locate`] finds. If `path` is a founding key without a party file, returns an
+    /// unsaved party file that lists only that key.
     ///
     /// # Errors
     /// If [`Self::load`] fails, or the path is a policy key without a party file.
@@ -153,8 +157,8 @@ impl PartyFile {
         text::parse(&content, &directory_of(path)).map_err(invalid)
     }
 
-    /// Creates the file with mode 0600, or replaces it, atomically and durably. Symbolic links are preserved, and so are
-    /// comments outside a list that changes.
+    /// Creates the file with mode 0600, or replaces it, atomically and durably. Preserves symbolic links, and all
+    /// comments except those inside a list that has changed.
     ///
     /// # Errors
     /// If the file cannot be written, a URI is invalid, or the path holds anything other than this party's file.
@@ -170,7 +174,8 @@ impl PartyFile {
         saved.map_err(PartyFileFault::file(path))
     }
 
-    /// Waits for the lock under which a party file is loaded, changed and saved. Dropping the result releases it.
+    /// Acquires the exclusive lock that must be held while a party file is loaded, changed and saved. Blocks until the
+    /// lock is free. Dropping the returned file releases the lock.
     ///
     /// # Errors
     /// If the lock file beside the party file cannot be created.
@@ -213,7 +218,8 @@ impl PartyFile {
         self.keys.iter().map(KeySource::open).collect()
     }
 
-    /// Opens the keys that are available, which may suffice for a quorum, and logs a warning for each of the others.
+    /// Opens all available keys, and logs a warning for each key that cannot be opened. The available keys may still
+    /// form a quorum.
     ///
     /// # Errors
     /// If no key can be opened.
@@ -247,7 +253,7 @@ impl PartyFile {
             return Err(PartyFileFault::OtherLedger { expected, found });
         }
         let Some(last) = self.changes.last() else { return Ok(()) };
-        // This read also waits until a lagging node has caught up.
+        // Read linearizably, so that a lagging node catches up first and is not mistaken for a rolled-back ledger.
         let status = client.policy(&self.party, Consistency::Linearizable).await.map_err(PartyFileFault::Ledger)?;
         if status.revision() > 0 {
             let committed = client.policy_changes(&self.party).await.map_err(PartyFileFault::Ledger)?;
@@ -258,7 +264,7 @@ impl PartyFile {
         Err(PartyFileFault::RolledBack { party: self.party })
     }
 
-    /// Checks the ledger, and returns a signer that uses the available keys.
+    /// Checks the party file against the ledger, and returns a signer that uses the keys that can be opened.
     ///
     /// # Errors
     /// If [`Self::check`] or [`Self::available_keys`] fails.
@@ -275,7 +281,7 @@ impl PartyFile {
     }
 }
 
-/// Omits the marker secret.
+/// Formats the party file without its `marker_secret` field, which must not appear in logs.
 impl fmt::Debug for PartyFile {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut fields = formatter.debug_struct("PartyFile");
@@ -284,18 +290,19 @@ impl fmt::Debug for PartyFile {
     }
 }
 
-/// Whether a readable `NAME.party` is not a party file. Earlier releases gave that name no meaning, and scripts save the output
-/// of `keygen` under it.
+/// Returns whether `path` is readable but is not a party file. Such files can be named `NAME.party`, because earlier
+/// releases did not reserve that extension, and scripts save the output of `keygen` under it.
 #[doc(hidden)]
 #[must_use]
 pub fn is_unrelated_file(path: &Path) -> bool {
     !is_party_file(path) && fs::File::open(path).is_ok()
 }
 
-/// The directory at which a party file's relative paths start.
+/// Returns the directory against which a party file's relative key paths are resolved.
 fn directory_of(path: &Path) -> PathBuf {
     let directory = |file: &Path| file.parent().unwrap_or(file).to_owned();
-    // Kubernetes links each file of a secret into a directory such as `..2030_01_01`, which it deletes on an update.
+    // Do not follow a symbolic link into a directory such as `..2030_01_01`. Kubernetes mounts secrets through such
+    // directories, and deletes them on each update.
     let is_stable = |target: &PathBuf| !target.iter().any(|name| name.as_encoded_bytes().starts_with(b".."));
     let target = fs::canonicalize(path).ok().filter(|target| path.is_symlink() && is_stable(target));
     directory(target.as_deref().unwrap_or(path))

@@ -15,7 +15,8 @@ pub(crate) use signer::is_operating_key;
 pub(crate) use signer::sign_checked;
 pub use signer::{KeySigner, PolicySigner, SigningContent, sign_policy_change};
 
-/// The kind of resource in a problem that reports retired keys.
+/// The `Problem` resource kind that identifies an error caused by retired keys, which the party's signing policy no
+/// longer accepts.
 const RETIRED_RESOURCE: &str = "retired-keys";
 
 /// A party's policy at one point in the log.
@@ -27,11 +28,12 @@ pub struct PolicyStatus {
     /// The head at which the policy was read.
     pub head: Head,
     pub(crate) state: Option<Arc<PolicyState>>,
-    /// The recovery clock as of `head`.
+    /// The clock that measures key recovery delays, as of `head`.
     pub(crate) clock: RecoveryClock,
-    /// The client's time of the read. Log time lags behind it on an idle ledger.
+    /// The time of the read according to the client's clock. On an idle ledger, this is later than the log time in
+    /// `head`.
     pub(crate) read_at: LogTime,
-    /// False if the node's release predates policies.
+    /// Whether the node that served the read supports signing policies.
     pub(crate) is_supported: bool,
 }
 
@@ -39,14 +41,14 @@ pub struct PolicyStatus {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RecoveryStatus {
-    /// Counts the recoveries of the current policy, from 1.
+    /// The number of this recovery attempt under the current policy, starting at 1.
     pub attempt: u64,
     /// The policy that the recovery will activate.
     pub policy: Policy,
     /// The log time at which the recovery started.
     pub started_at: LogTime,
-    /// The remaining recovery delay at the time of the read. A gap between two batches counts for at most one hour of
-    /// the delay.
+    /// The remaining key recovery delay at the time of the read. On an idle ledger, at most one hour between
+    /// consecutive batches counts towards the delay.
     pub remaining: Duration,
 }
 
@@ -95,7 +97,7 @@ impl PolicyStatus {
         })
     }
 
-    /// The replicated state, if the party has a policy.
+    /// Returns the party's policy state as the ledger stores it, or `None` if the party has no policy.
     #[doc(hidden)]
     #[must_use]
     pub fn state(&self) -> Option<&PolicyState> {
@@ -170,8 +172,8 @@ impl PolicyStatus {
     }
 }
 
-/// Returns the error for a signer whose keys do not satisfy the party's policy: code 320 for a transaction, and 319 for
-/// a read.
+/// Returns the error for a signer whose keys do not satisfy the party's policy. `kind` is `Forbidden` (320) for a
+/// transaction, and `Unauthenticated` (319) for a read.
 pub(crate) fn retired_keys_error(kind: ProblemKind, party: &Party, cause: impl std::fmt::Display) -> Problem {
     let message = format!(
         "the keys in use cannot act for {}, because {cause}. If the party has rotated its keys, use its party file or its \
@@ -181,7 +183,8 @@ pub(crate) fn retired_keys_error(kind: ProblemKind, party: &Party, cause: impl s
     Problem { resource: Some((RETIRED_RESOURCE.to_owned(), party.to_string())), ..Problem::new(kind, message) }
 }
 
-/// Whether the error was created by [`retired_keys_error`].
+/// Returns whether the error reports that the signer's keys no longer satisfy the party's policy (see
+/// [`retired_keys_error`]).
 pub(crate) fn is_retired_keys_error(problem: &Problem) -> bool {
     problem.resource.as_ref().is_some_and(|(kind, _)| kind == RETIRED_RESOURCE)
 }

@@ -1,4 +1,5 @@
-//! The rule for replacing a transaction whose expiry or head the ledger did not accept. Callers handle funding themselves.
+//! Decides whether to rebuild a transaction that failed because of its expiry time, or because of the ledger head that
+//! the client included in it. The caller is responsible for funding the new transaction.
 
 use ledger::Rejection;
 use proto::Problem;
@@ -7,11 +8,11 @@ use crate::connection::client::Client;
 use crate::transaction::builder::TransactionBuilder;
 use crate::transaction::outcome::Outcome;
 
-/// The maximum number of times that a transaction is rebuilt. One rebuild is enough unless a lagging node reports an
-/// old limit or head.
+/// The maximum number of times that a transaction is rebuilt with a new expiry and head. One rebuild is enough unless a
+/// lagging node reports an outdated validity limit or head.
 pub(crate) const REBUILDS_MAX: u32 = 3;
 
-/// Counts the rebuilds of one operation.
+/// Counts how often an operation's transaction has been rebuilt with a new expiry and head.
 #[derive(Debug, Default)]
 pub struct Rebuilds {
     count: u32,
@@ -22,14 +23,15 @@ impl Rebuilds {
     /// transaction can commit.
     pub fn should_rebuild(&mut self, client: &Client, outcome: &Outcome) -> bool {
         client.learn_time(outcome);
-        // the first expiry corrects the client's clock, so a second expiry has another cause
+        // Rebuild only after the first expiry. That rejection corrects the client's clock, so a second expiry must have
+        // another cause.
         let is_first_expiry = self.count == 0 && matches!(outcome.rejection(), Some(Rejection::Expired { .. }));
         let is_outdated = is_first_expiry || outcome.is_valid_for_too_long() || outcome.has_unknown_head();
         self.count += u32::from(is_outdated);
         is_outdated && self.count <= REBUILDS_MAX
     }
 
-    /// Gives a transaction a new expiry and head.
+    /// Updates a transaction with a new expiry time and the latest ledger head that the client has observed.
     ///
     /// # Errors
     /// Returns the same errors as [`Client::begin`].

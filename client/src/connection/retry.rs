@@ -7,7 +7,8 @@ use seams::sync::Mutex;
 use seams::{Entropy, next_u64};
 use tokio::time::Instant;
 
-/// The longest wait: a year. Adding a much longer duration to an [`Instant`] would panic.
+/// The upper limit on any configured timeout or delay: one year. Adding a much longer duration to an [`Instant`] would
+/// panic.
 const WAIT_MAX: Duration = Duration::from_secs(365 * 24 * 3_600);
 
 /// Limits a duration that an application has configured, so that `Duration::MAX` can be used for "no limit".
@@ -15,24 +16,25 @@ pub(crate) fn clamp_wait(duration: Duration) -> Duration {
     duration.min(WAIT_MAX)
 }
 
-/// How calls are retried.
+/// The backoff, timeout and rate limits with which a client retries calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RetryPolicy {
-    /// The longest pause in the first round. It doubles after each round over all endpoints. Each pause is drawn at random
-    /// between half of the current maximum and all of it.
+    /// The initial backoff, which doubles each time that all endpoints have been tried. The actual pause is a random
+    /// 50% to 100% of the current backoff.
     pub pause_first: Duration,
     /// The upper limit on the pause between retries.
     pub pause_max: Duration,
     /// How long one attempt may take before the next endpoint is tried.
     pub attempt_max: Duration,
-    /// Retries per second that a client may make over all its calls. Further ones are delayed.
+    /// The maximum number of retries per second, across all of a client's calls. Retries above this rate are delayed.
     pub retries_per_second: u32,
     /// The number of retries that a client may make in a burst after a period without retries.
     pub retries_burst: u32,
 }
 
 impl Default for RetryPolicy {
-    /// Elections take about a second, so a handful of retries is enough to reach the new leader.
+    /// Returns a policy whose backoff grows from 25 ms to one second. An election takes about a second, so a few
+    /// retries are enough to reach the new leader.
     fn default() -> Self {
         Self {
             pause_first: Duration::from_millis(25),
@@ -45,7 +47,7 @@ impl Default for RetryPolicy {
 }
 
 impl RetryPolicy {
-    /// The pause before a retry, after `rounds` rounds over all endpoints.
+    /// Returns the jittered backoff before a retry. `rounds` is the number of times that all endpoints have been tried.
     pub(crate) fn pause(&self, rounds: u32, entropy: &dyn Entropy) -> Duration {
         let factor = 2_u32.saturating_pow(rounds.min(16));
         let longest = self.pause_first.saturating_mul(factor).min(self.pause_max);

@@ -10,7 +10,7 @@ use tonic::transport::Endpoint;
 /// An error in a client's configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigurationFault {
-    /// There is no endpoint.
+    /// The client was configured without any endpoints.
     #[error("a client needs at least one endpoint")]
     NoEndpoints,
     /// An endpoint is `https://`, but no CA is configured.
@@ -65,7 +65,8 @@ pub(crate) fn unreachable(address: &str, reason: &str) -> Problem {
     Problem::new(ProblemKind::Unreachable, format!("{address}: {reason}"))
 }
 
-/// Explains why there is no connection: a certificate that was not accepted, or the system's error.
+/// Converts a connection failure to a `Problem` that states its cause: a refused certificate or an operating system
+/// error.
 pub(crate) fn connection_error(address: &str, fault: &(dyn std::error::Error + 'static)) -> Problem {
     if let Some(problem) = certificate_error(fault) {
         return Problem { message: format!("{address}: {}", problem.message), ..problem };
@@ -82,7 +83,7 @@ pub(crate) fn connection_error(address: &str, fault: &(dyn std::error::Error + '
         Some(io::ErrorKind::TimedOut) => {
             unreachable(address, &with_lookup_problem(address, "no response from that address"))
         }
-        // for example a name that cannot be resolved
+        // Report any other I/O error, such as a failed DNS lookup, with its original message.
         Some(_) => unreachable(address, &io_error.map(ToString::to_string).unwrap_or_default()),
         None => unreachable(address, "no connection"),
     }

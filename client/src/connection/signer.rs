@@ -21,8 +21,8 @@ pub trait Signer: Send + Sync + Debug + 'static {
     /// Returns the party that this signer signs for.
     fn party(&self) -> Party;
 
-    /// Adds the party's signature. A key service signs [`ledger::Body::signed_message`] of [`Prepared::body`], and returns the
-    /// result of [`Prepared::add_signature`]. After a problem, the transaction is not sent.
+    /// Adds the party's signature. A key service signs [`ledger::Body::signed_message`] of [`Prepared::body`], and
+    /// returns the result of [`Prepared::add_signature`]. If this method returns an error, the transaction is not sent.
     fn add_signature(&self, prepared: Prepared) -> BoxFuture<'_, Result<Prepared, Problem>>;
 
     /// Signs a read credential, which lets the client read the party's data on a private ledger. A key service signs
@@ -38,7 +38,8 @@ pub trait Signer: Send + Sync + Debug + 'static {
         self.sign_pass(content).map(|signed| signed.map(ReadCredential::from)).boxed()
     }
 
-    /// The signer's keys, if they can also sign policy changes.
+    /// Returns the signer's individual keys, for signing policy changes. The list is empty if the signer does not
+    /// expose its keys.
     #[doc(hidden)]
     fn key_signers(&self) -> Vec<Arc<dyn KeySigner>> {
         Vec::new()

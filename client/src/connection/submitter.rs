@@ -33,28 +33,31 @@ pub struct SubmitterOptions {
     pub open_max: usize,
     /// The maximum number of submissions in one message.
     pub message_submissions_max: usize,
-    /// A message is full once its transactions reach this many bytes. The last one may exceed it.
+    /// The size in bytes at which no more submissions are added to a message. The last submission may take the message
+    /// over this size.
     pub message_bytes_max: usize,
 }
 
 impl Default for SubmitterOptions {
-    /// Four bundles of open submissions keep a leader busy over any round trip. Messages of a quarter of a bundle's bytes keep
-    /// results coming steadily.
+    /// Returns the default limits. They allow four full bundles of submissions in flight, which keeps the leader busy
+    /// even on a high-latency link. A message is limited to a quarter of a bundle's size, so that results arrive
+    /// steadily.
     fn default() -> Self {
         Self { open_max: 16_384, message_submissions_max: 1_024, message_bytes_max: 1024 * 1024 }
     }
 }
 
-/// A pipeline of submissions. Clones share it. It ends once all clones are dropped and every submission has an outcome.
+/// A handle to a background task that pipelines submissions over one stream. Clones share the task, which exits once
+/// all clones are dropped and every submission has an outcome.
 #[derive(Debug, Clone)]
 pub struct Submitter {
     client: Client,
     queue: mpsc::UnboundedSender<InFlightSubmission>,
-    // bounds the open submissions: those in the queue and those that the pipeline has taken from it
+    // A semaphore that limits the number of submissions that are queued or awaiting a response.
     permits: Arc<Semaphore>,
 }
 
-/// The outcomes of an enqueued submission, one per member.
+/// A future that resolves to the outcomes of an enqueued submission, one per transaction.
 #[derive(Debug)]
 pub struct PendingOutcomes {
     submission: SignedSubmission,
@@ -67,7 +70,8 @@ impl Future for PendingOutcomes {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Vec<Outcome>> {
         Pin::new(&mut self.outcomes).poll(context).map(|received| match received {
             Ok(outcomes) => outcomes,
-            // the pipeline's task was aborted; transactions that it had sent may still commit
+            // Report an unknown outcome, because the pipeline's task was aborted and the transactions that it had sent
+            // may still commit.
             Err(_aborted) => {
                 let problem = Problem::new(ProblemKind::Cancelled, "the pipeline was stopped");
                 self.submission.outcomes_after_failure(&problem, true)
@@ -77,7 +81,7 @@ impl Future for PendingOutcomes {
 }
 
 impl Submitter {
-    /// Starts a pipeline for this client. Must be called on a runtime.
+    /// Spawns the background task that pipelines this client's submissions. Must be called on a tokio runtime.
     #[must_use]
     pub fn start(client: &Client, options: SubmitterOptions) -> Self {
         let (queue, receiver) = mpsc::unbounded_channel();
@@ -118,7 +122,8 @@ impl Submitter {
         let (reply, outcomes) = oneshot::channel();
         let deadline: Instant = self.client.deadline();
         let in_flight = InFlightSubmission::new(submission.clone(), deadline, reply, permit);
-        // if the pipeline has stopped, dropping the submission wakes the receiver with an error
+        // Ignore a send error. If the pipeline has stopped, the submission is dropped, which wakes the caller's future
+        // with an error.
         let _queued = self.queue.send(in_flight);
         PendingOutcomes { submission, outcomes }
     }

@@ -1,4 +1,4 @@
-//! One party's signer, wallet and client together.
+//! The low-level account API, which combines one party's signer, wallet and client.
 
 mod funding;
 mod execution;
@@ -31,9 +31,9 @@ use crate::transaction::prepared::Prepared;
 use execution::RequiredInputs;
 use funding::FundsQueues;
 
-/// Applications should use [`crate::settle::Account`], which cannot pay twice when a call is repeated.
+/// A low-level handle that acts for one party, with one transaction per operation. Clones share their wallet.
 ///
-/// A party that can act on the ledger, with one transaction per operation. Clones share their wallet.
+/// Applications should use [`crate::settle::Account`] instead, which cannot pay twice when a call is repeated.
 ///
 /// # Results
 /// `Ok` does not mean that an operation succeeded: check the [`Outcome`]. An [`AccountFault`] means that the call did not execute
@@ -96,7 +96,8 @@ impl Account {
         Self::with_signer(client, wallet, Arc::new(key))
     }
 
-    /// As [`Self::over`], for any signer, such as a [`crate::PolicySigner`].
+    /// Creates an account for any signer, such as a [`crate::PolicySigner`], using an existing wallet that tracks the
+    /// signer's party.
     #[must_use]
     pub fn with_signer(client: Client, wallet: Wallet, signer: Arc<dyn Signer>) -> Self {
         client.read_for(Arc::clone(&signer));
@@ -107,19 +108,22 @@ impl Account {
         Self { client, wallet, signer, reference: None, observer: None, queues: Arc::default() }
     }
 
-    /// A handle whose [`Self::issue`], [`Self::redeem`], [`Self::transfer`], [`Self::propose`] and [`Self::settle`] use this
-    /// reference as an idempotency key. The other operations are safe to repeat, and ignore it.
+    /// Returns a clone of the account that uses `reference` as the idempotency key of [`Self::issue`],
+    /// [`Self::redeem`], [`Self::transfer`], [`Self::propose`] and [`Self::settle`]. The other operations are safe to
+    /// repeat, and ignore the reference.
     ///
-    /// While the ledger retains the reference, a second use is rejected with [`ledger::Rejection::NoteRepeated`], even if the first
-    /// has spent the funds. The content is not compared: [`Client::find_reference`] returns the first operation.
+    /// While the ledger retains the reference, a second operation with that reference is rejected with
+    /// [`ledger::Rejection::NoteRepeated`], even if the first operation has spent the funds. The two operations are not
+    /// compared; use [`Client::find_reference`] to inspect the first.
     #[must_use]
     pub fn with_reference(&self, reference: SettlementReference) -> Self {
         Self { reference: Some(reference), ..self.clone() }
     }
 
-    /// A handle that calls `observer` just before it submits an operation's transaction. If the call is then cancelled, pass the
-    /// operation's last token to [`Client::resolve`]. The observer is called again if the transaction is rebuilt, but not for merges
-    /// that prepare a payment.
+    /// Returns a clone of the account that passes an [`Unresolved`] token to `observer` just before it submits an
+    /// operation's transaction. If the operation is then cancelled, pass its last token to [`Client::resolve`] to learn
+    /// the outcome. The observer is called again if the transaction is rebuilt, but not for merges that prepare a
+    /// payment.
     #[must_use]
     pub fn on_submit(&self, observer: impl Fn(&Unresolved) + Send + Sync + 'static) -> Self {
         Self { observer: Some(SubmitObserver(Arc::new(observer))), ..self.clone() }
@@ -154,7 +158,7 @@ impl Account {
         &self.client
     }
 
-    /// The asset with this symbol that this party issues.
+    /// Returns the asset type with the given symbol and this party as its issuer.
     #[must_use]
     pub fn asset(&self, symbol: Symbol) -> AssetType {
         AssetType { issuer: self.party(), symbol }
@@ -235,11 +239,12 @@ impl Account {
         .await
     }
 
-    /// Claims positions for this party's side of a swap, leaving half of a transaction's inputs to the other party.
+    /// Reserves positions in the wallet for this party's side of a swap. Uses at most half of a transaction's input
+    /// limit, leaving the rest for the other party.
     ///
     /// # Errors
-    /// Returns the errors of [`Self::transfer`], or rejection 214 if funds are insufficient and the account's reference
-    /// is already used.
+    /// Returns the errors of [`Self::transfer`], or `NoteRepeated` (214) if funds are insufficient and the account's
+    /// reference is already used.
     #[doc(hidden)]
     #[compiled_once]
     pub async fn claim_for_swap(&self, asset: AssetType, quantity: Quantity) -> Result<Vec<Claim>, AccountFault> {
@@ -321,8 +326,8 @@ impl Account {
 
     /// Rejects a proposal that names this party, and returns its allocations to their payers.
     ///
-    /// Allocations that do not fit in one transaction are returned in several. The call stops at the first one that does not commit,
-    /// and returns the last result.
+    /// Allocations that do not fit in one transaction are refunded in several transactions. The call stops at the first
+    /// transaction that does not commit, and returns the last result.
     ///
     /// # Errors
     /// If this party is not a party to the terms, the signer fails, or the ledger cannot be read.

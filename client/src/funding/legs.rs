@@ -1,4 +1,5 @@
-//! The funding of terms: which allocations to use, which legs still need funds, and how much they need.
+//! Works out how to fund a trade's terms: which allocations to use, which legs still need funds, and how much they
+//! need.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +11,15 @@ use crate::connection::client::Client;
 use crate::transaction::build_fault::BuildFault;
 use crate::transaction::outcome::spent_input;
 
-/// The maximum number of allocations that one transaction refunds. Each takes up to 315 of the transaction's 262,144
-/// bytes.
+/// The maximum number of allocations that one transaction refunds. Each refund takes up to 315 bytes, and a transaction
+/// is limited to 262,144 bytes.
 const REFUNDS_MAX: usize = 768;
 
-/// The allocations with which `party` settles terms at the time `now`, in their given order.
+/// Selects the allocations that `party` should consume to settle terms at time `now`, preserving their order.
 ///
-/// Anybody can lock further funds to a leg, but a settlement may consume only one allocation per leg. This chooses the one that
-/// expires last. If that one has expired and the leg is the party's own, it is omitted, so that the party pays directly.
+/// Anyone can lock additional funds to a leg, but a settlement may consume only one allocation per leg, so the
+/// allocation that expires last is selected. An expired allocation for the party's own leg is omitted, so that the
+/// party pays that leg directly.
 #[must_use]
 pub fn allocations_to_settle(allocations: &[LiveOutput], party: &Party, now: LogTime) -> Vec<LiveOutput> {
     let mut chosen = latest_allocation_per_leg(allocations);
@@ -25,8 +27,8 @@ pub fn allocations_to_settle(allocations: &[LiveOutput], party: &Party, now: Log
     chosen
 }
 
-/// Selects the allocation that expires last for each leg. Outputs that are not allocations are retained, so that
-/// building the transaction reports them.
+/// Selects the allocation that expires last for each leg. Outputs that are not allocations are retained, so that the
+/// transaction builder reports them as errors.
 fn latest_allocation_per_leg(allocations: &[LiveOutput]) -> Vec<LiveOutput> {
     if allocations.len() < 2 {
         return allocations.to_vec();
@@ -87,14 +89,14 @@ const fn allocation(output: &LiveOutput) -> Option<&Allocation> {
     }
 }
 
-/// The legs that these allocations do not fund: their positions in the terms, and their payers.
+/// Returns the index and payer of each leg that `allocations` do not fund.
 pub(crate) fn unfunded_legs(terms: &Terms, allocations: &[LiveOutput]) -> Vec<(u16, Party)> {
     let funded = |leg: u16| allocations.iter().filter_map(allocation).any(|locked| locked.leg == leg);
     let legs = (0_u16..).zip(&terms.legs).filter(|(position, _)| !funded(*position));
     legs.map(|(position, leg)| (position, leg.payer)).collect()
 }
 
-/// The sum of these legs, by asset.
+/// Returns the total quantity per asset of the legs at the given indices.
 pub(crate) fn required_funds(terms: &Terms, legs: &[u16]) -> Result<Vec<(AssetType, Quantity)>, BuildFault> {
     let mut needs: BTreeMap<AssetType, Quantity> = BTreeMap::new();
     for leg in legs.iter().filter_map(|leg| terms.legs.get(usize::from(*leg))) {

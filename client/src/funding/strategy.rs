@@ -9,16 +9,17 @@
 //! docs/applications/strategies.md helps to choose.
 //!
 //! Invariants:
-//! 1. Every request gets exactly one result. If that is an error, nothing happened, except perhaps with
-//!    [`Unsettled::Unknown`] and [`Unsettled::Stopped`].
-//! 2. No two open transactions of a strategy claim the same position ([`StrategyConfig::Naive`] excepted). A claim ends
-//!    with its transaction's outcome, whatever that is.
-//! 3. A transaction that lost a race is never sent again: its requests go into a new one with other positions, a bounded
-//!    number of times, after pauses with jitter.
+//! 1. Every request gets exactly one result. An error means that the request had no effect, except for
+//!    [`Unsettled::Unknown`] and [`Unsettled::Stopped`], after which it may have committed.
+//! 2. No two in-flight transactions of a strategy claim (reserve) the same position, except with
+//!    [`StrategyConfig::Naive`]. A claim is released as soon as its transaction has an outcome.
+//! 3. A transaction that lost a race (another transaction spent its input first) is never resent. Its requests are
+//!    retried with other positions, a bounded number of times, after a jittered backoff.
 //! 4. On a private ledger, the requests in one transaction all have the same parties. Only [`settle_netted`] leaves that to its caller.
 //!
-//! A strategy acts for one key. After losing a race to another process with the same key, it restricts itself to its
-//! own positions. Strategies neither discover proposals (a [`crate::Wallet`] does) nor handle prices.
+//! A strategy acts for one key. If another process with the same key spends one of its inputs first, the strategy then
+//! prefers positions that it created itself. Strategies neither discover proposals (a [`crate::Wallet`] does) nor
+//! handle prices.
 
 mod model;
 mod plan;
@@ -81,18 +82,21 @@ pub use swapper::{OpenOffer, SwapOptions, Swapper};
 /// The default limit on in-flight transactions per queue. More transactions would only wait in the node.
 const OPEN_TRANSACTIONS_MAX: usize = 4_096;
 
-/// The number of positions above a strategy's target at which separate merge transactions start. Not every strategy
-/// merges received positions as part of its payments, and other parties' transactions also create positions.
+/// How far the number of free positions may exceed a strategy's target before the strategy sends separate merge
+/// transactions. Positions accumulate because other parties' transactions create them, and not every strategy merges
+/// them as part of its payments.
 const SURPLUS_POSITIONS_MAX: usize = 100;
 
-/// The default limit on open requests: as many as the fastest ledger settles in ten seconds. Each request takes about a
-/// kilobyte.
+/// The default limit on requests that are awaiting a result. It is roughly the number that the fastest ledger settles
+/// in ten seconds. Each request uses about a kilobyte of memory.
 const REQUESTS_MAX: usize = 262_144;
 
-/// A contention strategy. After its last handle is dropped, it still finishes the requests that it has accepted.
+/// A contention strategy, which decides how a party's concurrent requests share its positions. After its last handle is
+/// dropped, the strategy still finishes the requests that it has accepted.
 pub trait Strategy: Send + Sync + Debug + 'static {
-    /// Accepts a request. The returned future resolves to its result. Dropping the future does not stop the request: if it
-    /// settles, its transaction stays in the outbox, if there is one, for the next process.
+    /// Submits a request, and returns a future that resolves to its result. Dropping the future does not cancel the
+    /// request. If the request then settles, its transaction stays in the outbox (if configured) for recovery after a
+    /// restart.
     ///
     /// Repeating a payment pays twice, and repeating a proposal locks funds twice. Use [`Self::pay_as`] or [`Self::settle_as`] for
     /// requests that may be retried.
@@ -103,65 +107,72 @@ pub trait Strategy: Send + Sync + Debug + 'static {
         self.settle_as(Request::pay(payment.payer, payment.receiver, payment.asset, payment.quantity, 0), reference)
     }
 
-    /// As [`Self::settle`], with a reference as the idempotency key. While the ledger retains the reference, a second use fails with
-    /// [`ledger::Rejection::NoteRepeated`] or [`ledger::Rejection::TermsSettled`], even if the first has consumed the funds or the
-    /// proposal. The content is not compared: [`Client::find_reference`] returns the first request's event.
+    /// Accepts a request like [`Self::settle`], with a reference as the idempotency key. While the ledger retains the
+    /// reference, a second use fails with [`ledger::Rejection::NoteRepeated`] or [`ledger::Rejection::TermsSettled`],
+    /// even if the first use has consumed the funds or the proposal. The two requests are not compared;
+    /// [`Client::find_reference`] returns the first request's event.
     fn settle_as(&self, _request: Request, _reference: SettlementReference) -> Settlement {
         let (reply, settlement) = Settlement::pending();
         reply.respond(Err(Unsettled::Unsupported("support references")), None);
         settlement
     }
 
-    /// Like [`Self::settle_as`], with two references that must both be unused. Only terms can have two references; a
-    /// payment with two is rejected.
+    /// Submits a request like [`Self::settle_as`], but with two references as idempotency keys, which must both be
+    /// unused. Only a trade can have two references; a payment with two references is rejected.
     fn settle_as_pair(&self, _request: Request, _references: ReferencePair) -> Settlement {
         let (reply, settlement) = Settlement::pending();
         reply.respond(Err(Unsettled::Unsupported("support two references")), None);
         settlement
     }
 
-    /// The handle for swaps that all parties sign, which take one transaction instead of two.
+    /// Returns a handle for single-transaction swaps. All parties sign such a swap, so it needs no separate proposal
+    /// transaction.
     ///
     /// # Errors
-    /// [`Unsettled::Unsupported`] from `naive`, `split` and `command`.
+    /// Returns [`Unsettled::Unsupported`] for the `naive`, `split` and `command` strategies.
     fn swapper(&self) -> Result<Swapper, Unsettled> {
         Err(Unsettled::Unsupported("swap in one transaction"))
     }
 
-    /// The party's positions as the strategy sees them, free and claimed, by asset.
+    /// Returns the party's balances by asset as known to the strategy, divided into free funds and funds reserved for
+    /// in-flight transactions.
     fn stocks(&self) -> BTreeMap<AssetType, Stock>;
 
-    /// The strategy's counters so far.
+    /// Returns the strategy's request and transaction counts since it was opened.
     fn metrics(&self) -> Metrics;
 }
 
 /// Options that all strategies share.
 #[derive(Debug, Clone)]
 pub struct StrategyOptions {
-    /// The most requests that may be open, that is, without a result. Further ones fail with [`Unsettled::TooManyOpen`].
+    /// The maximum number of requests that may be awaiting a result. Additional requests fail with
+    /// [`Unsettled::TooManyOpen`].
     pub requests_max: usize,
-    /// How many times a request is retried after lost races before it fails.
+    /// The maximum number of times that a request is retried, for example because another transaction spent its input
+    /// first.
     pub retries_max: u32,
-    /// How long a request waits for positions that other transactions have claimed, before it fails as locked.
+    /// How long a request waits for positions that are reserved for other transactions, before it fails with a
+    /// locked-funds error.
     pub patience: Duration,
-    /// How often the ledger is read to see how others changed this party's positions. It is also read whenever the funds
-    /// seem too low for a request, or a race is lost.
+    /// How often the party's positions are reread from the ledger to pick up external changes. They are also reread
+    /// when the funds seem insufficient for a request, or when another transaction spends an input first.
     pub refresh_every: Duration,
-    /// Stores open transactions, so that a later process can find out their outcomes. `None` stores nothing.
+    /// The on-disk store of in-flight transactions, from which their outcomes can be recovered after a restart. With
+    /// `None`, transactions are not stored.
     pub outbox: Option<Outbox>,
-    /// The pipeline to the nodes; `None` starts a new one. Strategies of one process should share a pipeline: then their
-    /// transactions share messages.
+    /// The submitter that sends transactions to the nodes, or `None` to start a new submitter. Strategies in one
+    /// process should share a submitter, so that their transactions are batched into the same messages.
     pub submitter: Option<Submitter>,
-    /// Obtains the other payers' signatures. [`StrategyConfig::Command`] needs it.
+    /// The co-signer that obtains the other payers' signatures. Required by [`StrategyConfig::Command`].
     pub co_signer: Option<Arc<dyn CoSigner>>,
-    /// The cost of transactions on this ledger, for the plans of [`StrategyConfig::Split`]. `seriatim bench strategies
-    /// --mode native` measures it.
+    /// The model of transaction latency and CPU time with which [`StrategyConfig::Split`] chooses its plans.
+    /// `seriatim bench strategies --mode native` measures it.
     pub cost_model: CostModel,
 }
 
 impl Default for StrategyOptions {
-    /// The default retry count gives a process time to obtain its own positions when other processes share its key. The
-    /// 30-second wait for funds matches the client's default deadline.
+    /// Returns the default options. The retry limit is high enough for a process to obtain its own positions when other
+    /// processes share its key. The 30-second wait for funds matches the client's default deadline.
     fn default() -> Self {
         Self {
             requests_max: REQUESTS_MAX,
@@ -211,7 +222,7 @@ pub async fn open(
     open_for(client, StrategyOwner { signer: Arc::new(key), assets: AssetScope::ALL }, config, options).await
 }
 
-/// Like [`open`], but takes any signer, and can be limited to some of the party's assets.
+/// Opens a strategy like [`open`], but with any signer, and optionally for only some of the party's assets.
 ///
 /// # Errors
 /// Returns the same errors as [`open`].
@@ -233,7 +244,7 @@ pub(crate) async fn open_with_refresh(
 ) -> Result<Arc<dyn Strategy>, OpenFault> {
     client.read_for(Arc::clone(&owner.signer));
     if let Some(outbox) = &options.outbox {
-        // if no node responds, fail now rather than after each transaction's deadline
+        // Check that a node is reachable, so that opening fails now instead of after each transaction's deadline.
         client.cluster().await?;
         for (transaction, outcome) in outbox.recover_once(client).await? {
             let (transaction, committed) = (transaction.id(), outcome.is_committed());

@@ -1,15 +1,16 @@
-//! A wallet, which tracks the unspent outputs of a set of parties and lets transactions claim them.
+//! A wallet, which tracks the unspent outputs of a set of parties and reserves them for transactions.
 //!
 //! ```text
 //! ListHoldings, page by page ─► index ◄─ WatchUpdates from the first page's head on
 //!                                 │
 //!             select, claim ◄─────┘      outcome ─► conclude: spent, or free again
 //! ```
-//! The pages may show different heads. So updates are applied from the first page's head on; applying one twice changes
-//! nothing. The index is correct once it reaches the last page's head, and that is when the wallet opens.
+//! The pages of holdings may be read at different heads, so the wallet applies every update after the first page's
+//! head. Updates are idempotent. The wallet opens once its index has reached the last page's head and is therefore
+//! consistent.
 //!
-//! A claim is exclusive within the process: concurrent builders never choose the same input. Other processes do not see
-//! claims. If they spend the same input, the ledger decides which transaction wins.
+//! A [`Claim`] reserves outputs within this process, so concurrent builders never choose the same input. Other
+//! processes do not see claims. If they spend the same input, the ledger decides which transaction wins.
 
 mod index;
 mod follow;
@@ -35,11 +36,11 @@ use index::{Hold, Index};
 
 pub use index::Balance;
 
-/// Options of a wallet.
+/// The options for [`Wallet::open`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct WalletOptions {
-    /// Only for nodes of an older version, which cannot list open proposals: replays updates from this batch on (1 is the
-    /// first) to find the proposals made since.
+    /// The batch, counted from 1, from which the wallet replays updates to find open proposals. This applies only to
+    /// older nodes, which cannot list proposals.
     pub proposals_since: Option<u64>,
 }
 
@@ -50,7 +51,7 @@ pub struct WalletOptions {
 #[derive(Debug, Clone)]
 pub struct Wallet {
     shared: Arc<WalletInner>,
-    // aborts the update task when the last clone is dropped
+    // This guard aborts the update task when the wallet's last clone is dropped.
     _update_task: Arc<UpdateTask>,
 }
 
@@ -94,7 +95,8 @@ impl Wallet {
         let next_batch = snapshot.first_head.batch.saturating_add(1);
         let since = options.proposals_since.filter(|_| !snapshot.has_proposals);
         let from = since.unwrap_or(next_batch).clamp(1, next_batch);
-        // while old updates are replayed, the index shows outputs that later ones consume, so report an older head
+        // Start from an older head when replaying old updates, because the index contains already spent outputs until
+        // the replay catches up.
         let replay_start = Head { batch: from.saturating_sub(1), size: Sequence::default(), ..snapshot.first_head };
         let (head, _) = watch::channel(if from == next_batch { snapshot.first_head } else { replay_start });
         let shared = Arc::new(WalletInner {
@@ -110,7 +112,7 @@ impl Wallet {
         Ok(wallet)
     }
 
-    /// The parties whose outputs the wallet follows.
+    /// Returns the parties whose outputs the wallet tracks.
     #[must_use]
     pub fn parties(&self) -> &[Party] {
         &self.shared.parties
@@ -125,13 +127,13 @@ impl Wallet {
         self.shared.status.borrow().clone()
     }
 
-    /// The newest head that the wallet has applied.
+    /// Returns the ledger head of the latest batch that the wallet has applied.
     #[must_use]
     pub fn head(&self) -> Head {
         *self.shared.head.borrow()
     }
 
-    /// Waits until the wallet has applied a batch, at most until the client's deadline.
+    /// Waits until the wallet has applied batch number `batch`, or the client's deadline passes.
     ///
     /// # Errors
     /// If the deadline passes first, or the ledger was restored.
@@ -140,7 +142,7 @@ impl Wallet {
         self.wait_until(client, |head| head.batch >= batch).await
     }
 
-    /// Waits until the wallet has applied this many transactions, at most until the client's deadline.
+    /// Waits until the wallet has applied the first `size` transactions of the log, or the client's deadline passes.
     ///
     /// # Errors
     /// If the deadline passes first, or the ledger was restored.
@@ -186,13 +188,13 @@ impl Wallet {
         self.shared.index().assets(owner)
     }
 
-    /// The owner's positions of an asset, including claimed ones, by ascending quantity.
+    /// Returns the owner's positions of an asset, including reserved positions, by ascending quantity.
     #[must_use]
     pub fn positions(&self, owner: &Party, asset: &AssetType) -> Vec<LiveOutput> {
         self.shared.index().positions(owner, asset)
     }
 
-    /// The allocations that would return to one of the wallet's parties, in ascending order of their identifiers.
+    /// Returns the allocations that are refundable to one of the wallet's parties, in ascending order of their ids.
     #[must_use]
     pub fn allocations(&self) -> Vec<LiveOutput> {
         self.shared.index().allocations()
@@ -210,13 +212,13 @@ impl Wallet {
         self.shared.index().output(id)
     }
 
-    /// The open, unexpired proposals that name one of the wallet's parties, with their allocations.
+    /// Returns the open, unexpired proposals that involve one of the wallet's parties, with their allocations.
     #[must_use]
     pub fn proposals(&self) -> Vec<Proposal> {
         self.shared.index().proposals()
     }
 
-    /// The open proposal of these terms.
+    /// Returns the open proposal with this terms id, if the wallet knows it.
     #[must_use]
     pub fn proposal(&self, terms: &TermsId) -> Option<Proposal> {
         self.shared.index().proposal(terms)
@@ -227,7 +229,7 @@ impl Wallet {
         self.shared.index().insert_proposal(proposal);
     }
 
-    /// Drops a proposal's allocations that a transaction has consumed, before the ledger's update arrives.
+    /// Marks allocations as spent and removes them from their proposals, without waiting for the ledger's update.
     pub fn forget(&self, allocations: &[OutputId]) {
         let mut index = self.shared.index();
         for id in allocations {
@@ -235,12 +237,12 @@ impl Wallet {
         }
     }
 
-    /// Claims positions of `owner` that hold at least `quantity` together: the smallest single position that is enough, or else
-    /// the largest ones. Never claims more than one transaction may consume.
+    /// Reserves positions of `owner` that add up to at least `quantity`: the smallest sufficient position, or else the
+    /// largest positions. The selection never exceeds a transaction's input limit.
     ///
     /// # Errors
-    /// If the owner has too little, too much of it is in use, or it is spread over too many positions.
-    /// [`Shortage::Locked`] after a restore, because the funds are then unknown.
+    /// If the owner's funds are insufficient, in use, or spread over too many positions. Returns [`Shortage::Locked`]
+    /// after a restore, because the funds are then unknown.
     pub fn select(&self, owner: &Party, asset: &AssetType, quantity: Quantity) -> Result<Claim, Shortage> {
         let mut index = self.shared.index();
         if self.status().is_err() {
@@ -252,8 +254,9 @@ impl Wallet {
         Ok(self.create_claim(&mut index, chosen))
     }
 
-    /// Prepares a merge that `owner` must sign before it can pay `quantity`. Sign and submit it, [conclude](Claim::conclude) the
-    /// claim, and call this method again until it returns `None`.
+    /// Prepares a transaction that merges small positions, so that `owner` can pay `quantity` within the input limit.
+    /// Sign and submit the transaction, pass its outcome to [`Claim::conclude`], and repeat until this method returns
+    /// `None`.
     ///
     /// `None` means that the free funds are insufficient, or that [`Self::select`] needs at most half of a transaction's
     /// inputs. The other half is left for a counterparty.
@@ -268,7 +271,7 @@ impl Wallet {
         quantity: Quantity,
     ) -> Result<Option<(Prepared, Claim)>, AccountFault> {
         let client = &self.shared.client;
-        // the wallet must show the result of the previous merge
+        // Catch up with the ledger first, so that the wallet reflects the previous merge.
         self.wait_until_size(client, client.position(Consistency::Linearizable).await?.size).await?;
         let mut transaction = client.begin().await?;
         let mut index = self.shared.index();
@@ -279,7 +282,7 @@ impl Wallet {
         Ok(Some((transaction.into_prepared()?, self.create_claim(&mut index, merge.inputs))))
     }
 
-    /// Claims exactly these outputs, or none if any of them is not free.
+    /// Reserves exactly these outputs. Returns `None` and reserves nothing if any of them is not free.
     #[must_use]
     pub fn claim(&self, outputs: &[OutputId]) -> Option<Claim> {
         let mut index = self.shared.index();
@@ -305,14 +308,14 @@ pub struct Claim {
 }
 
 impl Claim {
-    /// The claimed outputs.
+    /// Returns the reserved outputs.
     #[must_use]
     pub fn outputs(&self) -> &[LiveOutput] {
         &self.outputs
     }
 
-    /// Ends the claim with the outcome of the transaction that was to consume the outputs. If it committed, they are spent. If
-    /// it did not, they are free again, except for one that another transaction spent. If the outcome is unknown, they are held
+    /// Ends the reservation according to its transaction's outcome. A commit marks the outputs as spent. A failure
+    /// frees them, except for any output that another transaction spent. After an unknown outcome, they stay reserved
     /// until log time reaches `valid_until` or the ledger shows them as spent.
     pub fn conclude(self, outcome: &Outcome) {
         match outcome {
@@ -327,7 +330,8 @@ impl Claim {
         }
     }
 
-    /// Holds the outputs until log time reaches `valid_until`, for a transaction that another party submits.
+    /// Extends the reservation until log time reaches `valid_until`. Use this when another party submits the
+    /// transaction.
     pub fn hold_until(self, valid_until: LogTime) {
         self.finish(|_| Some(Hold::Until(valid_until)));
     }

@@ -21,7 +21,8 @@ use super::{Error, Ledger, to_log_time};
 use crate::funding::strategy::{self, AssetScope, OpenFault, RefreshMode, StrategyOptions, StrategyOwner, Swapper};
 use crate::{Client, Signer};
 
-/// A party with a signer. Clones share their state, and any number of calls can run concurrently.
+/// A handle for making payments and trades as one party. Clones share their state, and any number of calls can run
+/// concurrently.
 ///
 /// Every write takes a reference of 1 to 140 bytes, which must be unique for the party. References that look the same, for
 /// example because they differ only in Unicode normalisation, count as one. See the [guarantees](super#guarantees), and
@@ -48,8 +49,8 @@ pub(super) struct AccountState {
     pub(super) reference_queues: ReferenceQueues,
     pub(super) swaps: Mutex<OpenSwaps>,
     pub(super) opened_at: LogTime,
-    /// The number of upcoming writes that look up their reference before submitting. It is raised when a write turns
-    /// out to repeat an earlier write, because more repeats are then likely.
+    /// The number of upcoming writes that check the ledger for their reference before submitting. The counter is raised
+    /// after a duplicate write, because more duplicates are then likely.
     pub(super) expected_repeats: AtomicU32,
     pub(super) reference_lookups: SharedLookups<(Party, SettlementReference), ReferenceStatus>,
     pub(super) balance_lookups: SharedLookups<Option<AssetType>, Balances>,
@@ -92,7 +93,7 @@ impl Account {
         Self { not_after: (!is_injected(InjectedBug::NotAfterIgnored)).then_some(to_log_time(time)), ..self.clone() }
     }
 
-    /// Returns a handle with another timeout. A write that times out can still commit.
+    /// Returns a handle to the same account whose calls use `timeout`. A write that times out can still commit.
     ///
     /// ```
     /// # client::example!(alice, bob, usd => {

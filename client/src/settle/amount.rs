@@ -11,7 +11,8 @@ use super::{Error, ErrorKind};
 use crate::funding::strategy::Unsettled;
 use crate::{AmountFault, DecimalAmount, Shortage, with_decimals};
 
-/// An issuer's symbol, with its name and decimals. Displays as `SYMBOL@ISSUER`, which [`super::Ledger::asset`] accepts.
+/// An asset type, with its name and number of decimal places. Displays as `SYMBOL@ISSUER`, which
+/// [`super::Ledger::asset`] accepts.
 #[derive(Debug, Clone)]
 pub struct Asset(Arc<(AssetType, Option<AssetDescription>)>);
 
@@ -25,12 +26,12 @@ pub struct Amount {
 #[derive(Clone, PartialEq, Eq)]
 enum Units {
     Payable(Quantity),
-    /// The digits of a balance that exceeds the range of a quantity.
+    /// A balance that is too large for a `Quantity`, stored as a decimal string of minor units.
     Oversized(String),
 }
 
 impl Asset {
-    /// The issuer and the symbol.
+    /// Returns the asset's identifier, which consists of its issuer and symbol.
     ///
     /// ```
     /// # client::example!(alice, usd => {
@@ -87,7 +88,7 @@ impl Asset {
         quantity.map(|quantity| self.amount_from_quantity(quantity)).map_err(|fault| self.invalid_amount_error(fault))
     }
 
-    /// An amount in the asset's smallest unit, such as cents.
+    /// Creates an amount from a number of the asset's minor units, such as cents.
     ///
     /// ```
     /// # client::example!(usd => {

@@ -12,7 +12,7 @@ use seams::compiled_once;
 use super::feed::ChangeFeed;
 use super::{Account, Amount, Asset, Cursor, Error};
 
-/// A party's holdings of one asset. Two values are equal if their amounts are, whatever their cursors.
+/// A party's holdings of one asset. Equality compares the amounts and ignores the cursor.
 #[derive(Debug, Clone)]
 pub struct Balance {
     available: Amount,
@@ -127,7 +127,7 @@ impl Balance {
         &self.available
     }
 
-    /// The amount that the party's open proposals and holds lock.
+    /// The amount that is locked in the party's open proposals and payment holds.
     ///
     /// ```
     /// # client::example!(alice, bob, usd, bond => {

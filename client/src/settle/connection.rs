@@ -1,4 +1,4 @@
-//! The connection that accounts share.
+//! The connection to a cluster, which all accounts of a [`Ledger`] share.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -23,12 +23,12 @@ use crate::{
 };
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longer timeouts are shortened to ten years, so that deadlines cannot overflow.
+/// The maximum timeout, ten years. Longer timeouts are capped so that deadlines cannot overflow.
 pub(super) const TIMEOUT_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
 /// The minimum time that must remain for another attempt. With less, a call reports why the cluster is unavailable
 /// instead of retrying and timing out.
 pub(super) const RETRY_TIME_LEFT_MIN: Duration = Duration::from_secs(2);
-/// How often slow writes check whether the ledger was restored.
+/// The interval at which a write that is waiting for its outcome checks whether the ledger was restored from a backup.
 pub(super) const RESTORE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum size of the asset cache. A limit is needed because anyone can send a party new assets.
 const CACHED_ASSETS_MAX: usize = 100_000;
@@ -45,7 +45,8 @@ pub(super) struct Connection {
     pub(super) submitter: Submitter,
     pub(super) strategy: StrategyConfig,
     pub(super) timeout: Duration,
-    /// A cache of assets. Only assets with a description are cached, because a description never changes.
+    /// A cache of assets. An asset is cached only once its issuer has set its name and decimals, which then never
+    /// change.
     asset_cache: Mutex<BTreeMap<AssetType, Asset>>,
     asset_lookups: SharedLookups<AssetType, Asset>,
     accounts: Mutex<Vec<Weak<AccountState>>>,
@@ -118,8 +119,9 @@ impl LedgerBuilder {
         Self { strategy, ..self }
     }
 
-    /// Sets whether accounts on a private ledger split off each payment first, so that its receiver cannot see the payer's balance.
-    /// That takes one more commit, and needs the strategy `shards`. The default is true.
+    /// Sets whether accounts on a private ledger hide their balances from receivers, by first splitting the exact
+    /// amount of each payment into its own position. This takes one more commit, and needs the `shards` strategy. The
+    /// default is true.
     ///
     /// ```
     /// # client::example!(=> {
@@ -342,9 +344,9 @@ impl Ledger {
         if *self.0.is_closed.borrow() { Err(Error::connection_closed()) } else { Ok(()) }
     }
 
-    /// Returns an error if the latest background check found that the ledger was restored, and starts another check
-    /// unless one is running. Submissions search for the old incarnation until their deadline, so only a read detects a
-    /// restore promptly.
+    /// Returns an error if the last background check found that the ledger was restored from a backup, and starts a new
+    /// check unless one is running. Submissions need this check, because they would otherwise try other nodes until
+    /// their deadline.
     pub(super) fn detect_restore(&self) -> Option<Error> {
         let mut check = self.0.restore_check.lock();
         if !std::mem::replace(&mut check.is_running, true) {

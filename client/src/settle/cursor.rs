@@ -23,7 +23,7 @@ const PREFIX: &str = "cursor1-";
 const PREFIX_WITH_PARTY: &str = "cursor2-";
 const CHECKSUM_BYTES: usize = 4;
 
-/// The first bytes of a party id, used to order the accounts that share an event. The length is the most that fits in a
+/// The first 12 bytes of a party id, used to order the accounts that share an event. A longer prefix would not fit in a
 /// 256-character cursor.
 type PartyPrefix = [u8; 12];
 /// The sort key of a cursor or event within one ledger history: batch, event and party.
@@ -46,13 +46,13 @@ pub(super) struct Position {
     cluster: ClusterId,
     incarnation: Option<[u8; 16]>,
     batch: u64,
-    /// The size and root of the log after the batch.
+    /// The number of transactions in the log after the batch.
     size: Sequence,
     log_root: Hash,
     /// The log position and event number of the last event read, or `None` if the batch has no further events.
     pub(super) last_event: Option<(Sequence, u16)>,
-    /// The last party for which the latest event was delivered, if that event also concerns further accounts of the
-    /// stream.
+    /// The last party that received `last_event`. It is set only if other accounts in the stream have yet to receive
+    /// the same event.
     #[borsh(skip)]
     party: Option<PartyPrefix>,
 }
@@ -70,8 +70,8 @@ impl Cursor {
         )
     }
 
-    /// Returns the cursor just after `event` in the same batch. With a `party`, the event counts as read only for that
-    /// party and those that sort before it. Otherwise it counts as read for all parties.
+    /// Returns the cursor just after `event` in the same batch. If `party` is given, a stream that resumes from the
+    /// cursor still delivers the event to the parties that sort after `party`.
     pub(super) fn after_event(&self, event: &SettlementEvent, party: Option<&Party>) -> Self {
         let party = party.and_then(|party| party.as_bytes().first_chunk().copied());
         Self(Position { last_event: Some((event.sequence, event.number)), party, ..self.0 })
@@ -79,7 +79,7 @@ impl Cursor {
 }
 
 impl Ledger {
-    /// The current end of the log.
+    /// Returns a cursor at the current end of the log.
     ///
     /// ```
     /// # client::example!(ledger, bob => {
@@ -95,7 +95,8 @@ impl Ledger {
         self.read(self.0.timeout, read).await
     }
 
-    /// The position before the oldest retained event. It is the next to be pruned, so use it at once.
+    /// Returns a cursor before the oldest retained event. Use the cursor promptly, because that event is the next to be
+    /// pruned.
     ///
     /// ```
     /// # client::example!(ledger, bob => {
@@ -111,7 +112,8 @@ impl Ledger {
             .await
     }
 
-    /// The position after all settlements up to and including `time`, by the ledger's clock, which counts milliseconds.
+    /// Returns a cursor after all settlements that committed at or before `time`. The ledger's clock applies, with
+    /// millisecond resolution.
     ///
     /// ```
     /// # client::example!(ledger, alice, bob, usd => {
@@ -135,7 +137,8 @@ impl Ledger {
                 "the time is in the future: check its time zone, or use `cursor` for the present",
             ));
         }
-        // further settlements can receive this timestamp until log time has advanced beyond it
+        // Advance log time past `time` and search again, because until then further settlements can still commit at or
+        // before `time`.
         if found.newest.log_time <= time && time < now {
             if !self.has_log_time_reached(time.plus_millis(1)).await? {
                 let message =
@@ -152,7 +155,7 @@ impl Ledger {
         self.cursor_at(&Head { batch, size, log_root, ..newest })
     }
 
-    /// The position after a head that [`Self::client`] has returned, for use with its low-level streams.
+    /// Converts a head from the low-level client ([`Self::client`]) to a cursor just after that head's batch.
     ///
     /// ```
     /// # client::example!(ledger, alice => {
@@ -196,7 +199,8 @@ impl Ledger {
         if stored.incarnation.is_some() && stored.incarnation != current.incarnation {
             return Err(Error::ledger_restored("the cursor belongs to another incarnation"));
         }
-        // if the disks of all nodes are rolled back, the incarnation stays the same
+        // Also check that the log still contains the cursor, because rolling back the disks of all nodes does not
+        // change the incarnation.
         let is_contained = contains_log(self.client(), &newest, stored.size, &stored.log_root).await?;
         if stored.batch > newest.batch || is_contained == Some(false) {
             return Err(Error::ledger_restored("the log no longer contains the cursor's position"));

@@ -17,7 +17,7 @@ use crate::{Shortage, SwapFault};
 
 const SIGNATURE_INVALID: (u16, &str) = (126, "SignatureInvalid");
 
-/// Why a call failed. [`Self::kind`] says what to do next.
+/// An error from the settlement API. Use [`Self::kind`] to decide how to handle the error.
 #[derive(Clone)]
 pub struct Error(Box<ErrorDetails>);
 
@@ -38,9 +38,10 @@ struct ErrorDetails {
 pub enum ErrorKind {
     /// An argument is invalid, and this call sent nothing. Correct the argument.
     Invalid,
-    /// This call had no effect, for example because the funds are insufficient. It leaves its reference unused.
+    /// The call was rejected and had no effect, for example because the funds are insufficient. Its reference can be
+    /// used again.
     Rejected,
-    /// The reference was already used for something else: see [`Error::original`]. This call had no effect.
+    /// A different settlement, which [`Error::original`] returns, already uses the reference. This call had no effect.
     ReferenceConflict,
     /// The cluster or the signer could not serve the call, which had no effect. Repeat it later.
     Unavailable,
@@ -101,7 +102,7 @@ impl Error {
         self.0.code
     }
 
-    /// The reference of the write that failed, unless its arguments were invalid.
+    /// Returns the reference (idempotency key) of the failed write, or `None` if the call's arguments were invalid.
     ///
     /// ```
     /// # client::example!(alice, bob, usd => {
@@ -114,7 +115,8 @@ impl Error {
         self.0.reference.as_deref()
     }
 
-    /// After a [conflict](ErrorKind::ReferenceConflict), the settlement that has the reference.
+    /// Returns the settlement that already uses the reference, if the error is a
+    /// [conflict](ErrorKind::ReferenceConflict).
     ///
     /// ```
     /// # client::example!(alice, bob, usd => {
@@ -194,13 +196,15 @@ impl Error {
     }
 
     pub(super) fn from_rejection(rejection: &Rejection) -> Self {
-        // the SDK verifies every signature before it submits, so only a policy can cause this rejection
+        // Report `SignatureInvalid` as a changed signing policy. That is the only possible cause, because the SDK
+        // verifies every signature before submitting.
         if matches!(rejection, Rejection::SignatureInvalid { .. }) {
             let message = "the party has rotated its keys or changed its signing policy, and this account does not sign under \
                  that policy: open it with `account_from_file`, or with `account_with_keys` and the current keys";
             return Self::with_code(ErrorKind::Rejected, SIGNATURE_INVALID, message);
         }
-        // resolving an atomic group reports only its last transaction, so retry to learn the actual cause
+        // Treat `GroupMemberRejected` as transient too. Resolving an atomic group reports only its last transaction, so
+        // a retry is needed to learn the actual cause.
         let is_outdated = matches!(
             rejection,
             Rejection::Expired { .. } | Rejection::HeadUnknown { .. } | Rejection::GroupMemberRejected { .. }
@@ -218,7 +222,8 @@ impl Error {
             Unsettled::Unknown { problem, .. } => Self::outcome_unknown(&problem.message),
             Unsettled::Stopped => Self::outcome_unknown("the account was stopped"),
             Unsettled::Shortage(Shortage::Locked { wanted, free, claimed, .. }) => {
-                // transactions in flight release their funds soon, but proposals may not
+                // Retry only if the funds will suffice once the transactions in flight finish. Proposals may lock their
+                // funds for much longer.
                 error_of_kind(ErrorKind::Rejected)
                     .with_transient(free.checked_add(*claimed).is_none_or(|sum| sum >= *wanted))
             }

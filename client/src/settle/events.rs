@@ -1,4 +1,5 @@
-//! The settlements of accounts in log order, each with its effect on the account's holdings.
+//! Event streams, which deliver the settlements of accounts in log order, each with its effect on the account's
+//! holdings.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -36,7 +37,7 @@ pub struct Events {
     cursor: Option<Cursor>,
 }
 
-/// Consecutive cursors, each with its event. A cursor without an event only reports progress.
+/// A page of consecutive events, each with its cursor. An entry without an event only advances the stream's cursor.
 type Page = VecDeque<(Cursor, Option<Event>)>;
 
 /// A change in the state of a settlement, as one account sees it.
@@ -54,9 +55,10 @@ impl Account {
     ///
     /// Every change to the party's holdings has an event, even if another tool made the change without a reference.
     ///
-    /// An event ends your proposal if it has the proposal's reference, or is `Settled` with its [terms](Settlement::terms).
-    /// Confirm any other event for those terms with [`Self::lookup`]: the proposal's transaction may have been pruned, or the
-    /// counterparty may only have unlocked funds of its own. After pruning, only the proposer sees a withdrawal or expiry.
+    /// To detect that your proposal has closed, look for an event that has the proposal's reference, or that is
+    /// `Settled` with the same [terms](Settlement::terms). Confirm any other event for those terms with
+    /// [`Self::lookup`]: the proposal's transaction may have been pruned, or the counterparty may only have unlocked
+    /// funds of its own. After pruning, only the proposer sees a withdrawal or expiry.
     ///
     /// ```
     /// # client::example!(ledger, alice, bob, usd => {
@@ -104,8 +106,8 @@ impl Ledger {
 }
 
 impl Events {
-    /// Ends the stream at a cursor, including the event that has this cursor. Then [`Self::next`] returns `None` only when it has
-    /// returned every event. An outage or a closed connection is an error.
+    /// Sets the cursor at which the stream ends, inclusive. [`Self::next`] then returns `None` only after every event
+    /// up to that cursor, and reports an outage or a closed connection as an error.
     ///
     /// ```
     /// # client::example!(ledger, alice => {
@@ -147,7 +149,7 @@ impl Events {
                 }
             }
             let pages = self.pages.get_mut();
-            // cancelling either branch loses nothing
+            // Both branches are cancel safe, because the page stream owns the read in progress.
             tokio::select! {
                 biased;
                 _closed = is_closed.changed() => {}
@@ -160,8 +162,8 @@ impl Events {
         if self.has_end { Err(Error::connection_closed()) } else { Ok(None) }
     }
 
-    /// The position after all events returned so far. It also advances while [`Self::next`] waits. If the party has few events,
-    /// store it periodically, so that the stored position is not pruned.
+    /// Returns the cursor after all events returned so far. The cursor also advances while [`Self::next`] waits. If the
+    /// party has few events, store the cursor periodically, so that it does not fall behind the retained history.
     ///
     /// ```
     /// # client::example!(alice => {
@@ -206,7 +208,7 @@ impl Events {
 }
 
 impl Event {
-    /// The account that the event is for.
+    /// Returns the party whose account the event concerns.
     ///
     /// ```
     /// # client::example!(alice => {
@@ -246,7 +248,7 @@ impl Event {
         &self.settlement
     }
 
-    /// The position from which the stream continues with the next event.
+    /// Returns the cursor from which to resume the stream after this event.
     ///
     /// ```
     /// # client::example!(alice => {
@@ -314,8 +316,8 @@ fn events_in_batch(batch: &BatchChanges, end: &Cursor, assets: &BTreeMap<AssetTy
     events
 }
 
-/// Adds a proposal's legs and references to each event that ends a proposal. They must be fetched, because the ending
-/// transaction does not repeat the proposer's reference.
+/// Fetches the original proposal for each event that ends a proposal, and adds its legs and references to the event.
+/// The closing transaction does not repeat the proposer's reference.
 async fn add_proposal_details(client: &Client, batches: &mut [BatchChanges]) -> Result<(), Problem> {
     let log_size = batches.last().map(|batch| batch.head.size).unwrap_or_default();
     let is_incomplete = |event: &SettlementEvent| {
@@ -357,8 +359,8 @@ async fn add_proposal_details(client: &Client, batches: &mut [BatchChanges]) -> 
     Ok(())
 }
 
-/// Fetches the bodies of the given transactions, omitting pruned transactions. Each is read with the read credential of
-/// the party that it maps to.
+/// Fetches the bodies of transactions, omitting pruned transactions. `ids` maps each transaction to the party whose
+/// read credential is used for it.
 async fn fetch_bodies(
     client: &Client,
     ids: BTreeMap<TransactionId, Party>,

@@ -1,4 +1,5 @@
-//! Reads the changes of some parties between two cursors, without gaps or duplicates across failovers.
+//! A change feed, which reads the balance changes of a set of parties between two cursors, without gaps or duplicates
+//! across failovers.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{Cursor, Error, ErrorKind, Ledger};
 
-/// The maximum number of buffered batches. The events of these batches share their asset and proposal lookups.
+/// The maximum number of batches that the feed returns at once. Their assets and proposals are looked up together.
 const BATCHES_MAX: usize = 64;
 
 type BatchChunkStream = BoxStream<'static, Vec<Result<BatchChanges, Problem>>>;
@@ -22,7 +23,7 @@ pub(super) struct ChangeFeed {
     parties: Vec<Party>,
     pub(super) timeout: Duration,
     pub(super) until: Option<Cursor>,
-    /// The position after the last batch returned.
+    /// The cursor after the last batch that the feed returned.
     pub(super) cursor: Option<Cursor>,
     /// The open subscription, which continues at `cursor`. `None` if the feed must subscribe before the next read.
     subscription: Option<BatchChunkStream>,
@@ -33,14 +34,15 @@ impl ChangeFeed {
         Self { ledger: ledger.clone(), parties, timeout, until: None, cursor: after, subscription: None }
     }
 
-    /// The next batches, or `None` at the end.
+    /// Returns the changes in the next batches, or `None` once the feed has reached its end cursor.
     pub(super) async fn next(&mut self) -> Result<Option<Vec<BatchChanges>>, Error> {
         let Some(until) = self.until.clone() else { return self.receive().await.map(Some) };
         let (ledger, limit) = (&self.ledger, self.timeout);
         let is_complete =
             self.cursor.as_ref().map_or(until.batch() == 0, |cursor| cursor.sort_key() >= until.sort_key());
         if self.subscription.is_none() {
-            // sort keys are comparable only within one ledger history
+            // Check that the cursors belong to the ledger's current history, because cursors of different histories
+            // cannot be compared.
             ledger.retry(limit, || ledger.check_cursor(&until)).await?;
             if let (Some(cursor), true) = (&self.cursor, is_complete) {
                 ledger.retry(limit, || ledger.check_cursor(cursor)).await?;
@@ -65,7 +67,7 @@ impl ChangeFeed {
         (self.cursor, self.subscription) = (cursor, None);
     }
 
-    /// The position after a batch, or the feed's end if that comes first.
+    /// Returns the cursor after the batch of `head`, capped at the feed's end cursor.
     pub(super) fn cursor_after(&self, head: &Head) -> Cursor {
         let end = self.ledger.cursor_at(head);
         self.until.clone().filter(|until| until.sort_key() < end.sort_key()).unwrap_or(end)
@@ -96,7 +98,7 @@ impl ChangeFeed {
         }
     }
 
-    /// Removes the batch's events that are at or before `cursor`, or after `until`.
+    /// Removes the batch's events that are at or before the feed's current cursor, or after its end cursor.
     fn trim_to_range(&self, mut batch: BatchChanges) -> BatchChanges {
         let (end, after, until) = (
             self.ledger.cursor_at(&batch.head),

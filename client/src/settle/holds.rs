@@ -1,4 +1,5 @@
-//! Holds: proposals in which only one party pays. [`ledger::books::hold`] defines their terms.
+//! Payment holds, which lock a payer's funds until the receiver captures them. A hold is a proposal in which only one
+//! party pays, with the terms that [`ledger::books::hold`] defines.
 
 use std::time::Duration;
 
@@ -13,9 +14,9 @@ use super::{Account, Amount, Error, ErrorKind, Settlement, Transfer};
 use crate::{ReferenceForms, allocations_to_settle};
 
 impl Account {
-    /// Locks funds that only `to` can [capture](Self::capture). The funds are released after `expires_in`, or by
-    /// [`Self::withdraw`] or [`Self::reject`]. **The payer can withdraw until the capture**, so a hold does not
-    /// guarantee payment. Repeating the call returns the hold's current state.
+    /// Places a payment hold, which locks funds that only `to` can [capture](Self::capture). The funds are released
+    /// after `expires_in`, or by [`Self::withdraw`] or [`Self::reject`]. **The payer can withdraw until the capture**,
+    /// so a hold does not guarantee payment. Repeating the call returns the hold's current state.
     ///
     /// ```
     /// # client::example!(alice, bob, usd => {
@@ -44,8 +45,8 @@ impl Account {
         self.write(reference, Propose { legs, amounts: vec![amount], expires_in }).await
     }
 
-    /// Receives the whole amount of a hold. The payer chooses that amount, so check the result's transfer. The hold must have the same
-    /// reference, unless you pass `their_reference`.
+    /// Captures a payment hold, which pays its whole amount to this party. The payer chooses that amount, so check the
+    /// result's transfer. The hold must have the same reference, unless you pass `their_reference`.
     ///
     /// ```
     /// # client::example!(alice, bob, usd => {

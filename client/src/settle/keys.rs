@@ -1,4 +1,4 @@
-//! Accounts of parties with a signing policy, key rotation and recovery.
+//! Key management for accounts: signing policies, key rotation and recovery.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -29,14 +29,16 @@ pub struct Rotation {
     pub status: PolicyStatus,
     /// All of the party's policy changes. Store a copy, because an operator needs it if a restore loses a change.
     pub changes: Vec<SignedPolicyChange>,
-    /// The party's marker secret, present if the founding key was replaced and is still among the account's keys. A
-    /// desk needs this secret in the party file, so store it before you destroy the founding key.
+    /// The secret that desks use to encrypt their on-ledger records of the party's held and cancelled instructions. The
+    /// secret is derived from the founding key, and is returned if this rotation replaced that key and the account
+    /// still has it. Store the secret in the party file before you destroy the key.
     pub marker_secret: Option<[u8; 32]>,
 }
 
 impl Ledger {
-    /// Opens an account that signs under the party's current policy, or with its founding key while it has none. The account
-    /// follows policy changes for as long as its keys suffice, and logs a warning when a recovery starts.
+    /// Opens an account that signs under the party's current signing policy, or with the founding key if the party has
+    /// no policy. The account follows policy changes for as long as its keys suffice, and logs a warning when a
+    /// recovery starts.
     ///
     /// ```
     /// # client::example!(ledger, alice => {
@@ -59,8 +61,8 @@ impl Ledger {
         self.account(PolicySigner::new(self.client(), party, keys)).await
     }
 
-    /// Opens the account of a party file or a key file. A party file beside the key file takes precedence, so the same path
-    /// works after a rotation. The files are read only once.
+    /// Opens an account from a key file, or from a party file (which lists a party's keys). A party file next to the
+    /// key file takes precedence, so the same path works after a key rotation. The files are read only once.
     ///
     /// ```
     /// # client::example!(ledger => {
@@ -72,8 +74,8 @@ impl Ledger {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::Invalid`] if a file is unusable, and [`ErrorKind::Restored`] if the ledger has lost a change that the party
-    /// file records. Otherwise as [`Self::account_with_keys`].
+    /// [`ErrorKind::Invalid`] if a file is unusable, [`ErrorKind::Restored`] if the ledger has lost a policy change
+    /// that the party file records, or any error of [`Self::account_with_keys`].
     pub async fn account_from_file(&self, path: impl AsRef<Path>) -> Result<Account, Error> {
         self.open_account_file(std::path::absolute(path).map_err(Error::invalid)?).await
     }
@@ -86,7 +88,8 @@ impl Ledger {
                 self.account_with_keys(signer.party(), signer.key_signers()).await?
             }
             None => {
-                // the party may have a signing policy that still includes the founding key
+                // Open the account through `account_with_keys`, because the party may have a signing policy that still
+                // includes the founding key.
                 let key = Key::load(&path)?;
                 self.account_with_keys(key.party(), vec![Arc::new(key)]).await?
             }
@@ -105,7 +108,8 @@ impl Ledger {
     /// ```
     ///
     /// # Errors
-    /// If the cluster is unavailable. [`ErrorKind::Restored`] if it has lost a change that this connection has seen.
+    /// If the cluster is unavailable, or [`ErrorKind::Restored`] if the ledger has lost a policy change that this
+    /// connection has seen.
     #[compiled_once]
     pub async fn policy(&self, party: Party) -> Result<PolicyStatus, Error> {
         self.read(self.0.timeout, || async { Ok(self.client().policy(&party, Consistency::Linearizable).await?) }).await
@@ -134,8 +138,8 @@ impl Ledger {
         change_result(outcome.map_err(|_elapsed| change_outcome_unknown(timeout_message(self.0.timeout)))?)
     }
 
-    /// Waits for the delay of a party's pending recovery, and completes the recovery. This needs no keys, and also works on an
-    /// idle ledger. The timeout does not apply.
+    /// Waits until the delay of a party's pending key recovery has elapsed, and then completes the recovery. The call
+    /// needs no keys, works on an idle ledger, and ignores the timeout.
     ///
     /// ```
     /// # client::example!(local, ledger, alice => {
@@ -146,12 +150,14 @@ impl Ledger {
     /// ```
     ///
     /// # Errors
-    /// Code 320 if the recovery is vetoed, or if none is pending and the party's last change did not complete one.
+    /// Code 320 if the recovery is vetoed. The same code is returned if no recovery is pending, unless the party's last
+    /// policy change completed a recovery.
     #[compiled_once]
     pub async fn complete_recovery(&self, party: Party) -> Result<PolicyStatus, Error> {
         let change = match self.policy(party).await?.complete_recovery() {
             Ok(change) => change,
-            // the only policy change without signatures is the completion of a recovery
+            // No recovery is pending. If the last policy change completed a recovery, submit that change again, so that
+            // this call is idempotent. Only recovery completions have no signatures.
             Err(refusal) => self
                 .client()
                 .policy_changes(&party)
@@ -165,7 +171,8 @@ impl Ledger {
 }
 
 impl Account {
-    /// Replaces the key `old` with `new` in every role. The party keeps its id and holdings, and the account keeps working.
+    /// Replaces the key `old` with `new` wherever it appears in the party's signing policy. The party's id and holdings
+    /// are unchanged, and the account remains usable.
     ///
     /// **Store the new key durably first.** After a failure or a crash, open the account with both keys and repeat the call. See
     /// [`crate::Client::change_policy`] before a party's first rotation, and [`Self::funded_proposals`] after a theft.
@@ -179,8 +186,9 @@ impl Account {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::Invalid`] if the policy names both keys or neither, if `new` is retired, or if the account needs [`Self::rotate_key_in_file`]. Code 320
-    /// if the account's keys are not an admin quorum. Otherwise as [`Ledger::change_policy`].
+    /// [`ErrorKind::Invalid`] if the policy contains both keys or neither, if `new` is retired, or if the account needs
+    /// [`Self::rotate_key_in_file`]. Code 320 if the account's keys are not an admin quorum. Any error of
+    /// [`Ledger::change_policy`] is also possible.
     #[compiled_once]
     pub async fn rotate_key(&self, old: PublicKey, new: Arc<dyn KeySigner>) -> Result<Rotation, Error> {
         if self.state.file.get().is_some() {
@@ -190,8 +198,8 @@ impl Account {
         self.finish_rotation(change, marker_secret, new).await
     }
 
-    /// Rotates a key like [`Self::rotate_key`], for an account opened with [`Ledger::account_from_file`]. The new key
-    /// and the marker secret are written to the party file before the change is submitted, so the same path opens the
+    /// Rotates a key of an account that was opened with [`Ledger::account_from_file`]. Unlike [`Self::rotate_key`],
+    /// this first saves the new key and [`Rotation::marker_secret`] in the party file, so the same path opens the
     /// account after a crash. No key is deleted.
     ///
     /// ```
@@ -207,7 +215,7 @@ impl Account {
     /// ```
     ///
     /// # Errors
-    /// If the new key cannot be opened, or the party file cannot be written. Otherwise as [`Self::rotate_key`].
+    /// If the new key cannot be opened or the party file cannot be written, or any error of [`Self::rotate_key`].
     #[compiled_once]
     pub async fn rotate_key_in_file(&self, old: PublicKey, new: KeySource) -> Result<Rotation, Error> {
         let no_file = || Error::invalid("the account was not opened from a file: use `rotate_key`");
@@ -235,8 +243,8 @@ impl Account {
         Ok(rotation)
     }
 
-    /// Signs a change of this party's policy with the account's keys that the current or the new policy names. Check the
-    /// change's content first.
+    /// Signs a change to this party's signing policy, using those of the account's keys that appear in the current or
+    /// the new policy. Check the change's content first.
     ///
     /// ```
     /// # client::example!(ledger, alice => {
@@ -248,7 +256,8 @@ impl Account {
     /// ```
     ///
     /// # Errors
-    /// If the change is for another party or ledger, the account has no such key, or a key that is still needed fails.
+    /// If the change is for another party or ledger, none of the account's keys appears in either policy, or a required
+    /// key fails to sign.
     #[compiled_once]
     pub async fn sign_policy_change(&self, change: &mut SignedPolicyChange) -> Result<(), Error> {
         let status = self.ledger().policy(self.party()).await?;
@@ -276,11 +285,13 @@ impl Account {
                 result = result.and(self.sign_with_key(change, &*key).await);
             }
         }
-        // a broken key must not prevent its own replacement
+        // Ignore signing errors if the change has enough signatures, so that a broken key cannot prevent its own
+        // replacement.
         if status.check(change).is_ok() { Ok(()) } else { result }
     }
 
-    /// Waits until a recovery of this party is pending. The timeout applies to each read, not to the wait.
+    /// Waits until someone has started a key recovery for this party. The timeout applies to each poll, not to the
+    /// whole wait.
     ///
     /// ```
     /// # client::example!(ledger, alice => {
@@ -302,7 +313,8 @@ impl Account {
         }
     }
 
-    /// Cancels the pending recovery, if there is one. The account's keys must be an admin quorum.
+    /// Cancels the party's pending key recovery, if any. The account's keys must meet the signing policy's admin
+    /// threshold.
     ///
     /// ```
     /// # client::example!(ledger, alice => {
@@ -312,7 +324,7 @@ impl Account {
     /// ```
     ///
     /// # Errors
-    /// Code 320 if the party's last change has completed a recovery. Otherwise as [`Ledger::change_policy`].
+    /// Code 320 if the party's last policy change has completed a recovery, or any error of [`Ledger::change_policy`].
     #[compiled_once]
     pub async fn veto_recovery(&self) -> Result<PolicyStatus, Error> {
         let status = self.ledger().policy(self.party()).await?;
@@ -328,8 +340,9 @@ impl Account {
         self.ledger().change_policy(&change).await
     }
 
-    /// The open proposals that this party has funded. They settle without its signature, so a rotation does not stop them. After a
-    /// theft, pass the [terms id](Settlement::terms) of any that you do not recognise to [`Self::withdraw`].
+    /// Returns the open proposals that this party has funded. They settle without a further signature from this party,
+    /// so a key rotation does not stop them. After a key theft, pass the [terms id](Settlement::terms) of any that you
+    /// do not recognise to [`Self::withdraw`].
     ///
     /// ```
     /// # client::example!(alice, bob, purchase => {
@@ -350,7 +363,8 @@ impl Account {
     }
 
     /// Returns the signed policy change that replaces `old` with `new`, or `None` if the rotation has already
-    /// committed. Also returns the marker secret if `old` is the founding key and is available.
+    /// committed. If `old` is the founding key and is available, also returns the secret that desks derive from it
+    /// ([`Rotation::marker_secret`]).
     async fn prepare_rotation(
         &self,
         old: PublicKey,
@@ -381,7 +395,8 @@ impl Account {
         }
         match self.client().marker_secret(signer).await {
             Err(problem) if status.id().is_none() => Err(problem.into()),
-            // under a policy, the founding key may be the broken key that is being replaced
+            // If the party has a signing policy, tolerate a failure to derive the secret, because the founding key may
+            // be broken.
             secret => Ok((change, secret.ok())),
         }
     }
@@ -398,7 +413,7 @@ impl Account {
         marker_secret: Option<[u8; 32]>,
         new: Arc<dyn KeySigner>,
     ) -> Result<Rotation, Error> {
-        // with both keys, the account works whether or not the change commits
+        // Add the new key before submitting, so that the account can sign whether or not the change commits.
         self.state.signer.add_key(self.client(), new);
         let status = match change {
             Some(change) => self.ledger().change_policy(&change).await?,
@@ -474,7 +489,7 @@ impl From<PartyFileFault> for Error {
     }
 }
 
-// Implemented by hand so that the marker secret is never printed.
+// `Debug` is implemented by hand so that the `marker_secret` field is never printed.
 impl fmt::Debug for Rotation {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_struct("Rotation").field("status", &self.status).finish_non_exhaustive()

@@ -1,4 +1,5 @@
-//! Lets concurrent calls share their reads. A call only joins a read that has not been sent, so its result stays linearizable.
+//! Coalesces the lookups of concurrent calls into shared reads. A call joins only a read that has not been sent yet, so
+//! its result stays linearizable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -51,7 +52,8 @@ impl<K: Ord + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> S
         F: Future<Output = Result<Vec<V>, Error>> + Send + 'static,
     {
         let mut unsent_read = self.0.unsent_read.lock();
-        // the runtime of an earlier call may have stopped before its read was sent
+        // Discard the queued read if it has already failed, which happens when the runtime that spawned it stops before
+        // sending it.
         unsent_read.take_if(|(_, results)| results.peek().is_some());
         let (requested_keys, results) = unsent_read.get_or_insert_with(|| {
             let queue = Arc::clone(&self.0);

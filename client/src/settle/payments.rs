@@ -1,4 +1,4 @@
-//! Writes that involve no counterparty's consent: payments, issues and asset definitions.
+//! Operations that need no counterparty's consent: paying, issuing and defining an asset.
 
 use std::collections::BTreeMap;
 
@@ -32,8 +32,8 @@ impl Account {
         let payment = Payment { kind: EventKind::Paid, leg: amount.to_leg(self.party(), to)?, amount };
         let (call, add_reference) = (self.new_call(reference)?, |error: Error| error.with_reference(reference));
         let (mut slot, mut failure) = (call.join_queue(), None);
-        // Spawning a task per payment would cost as much CPU time as the strategy itself. The strategy completes an
-        // attempt even if the caller stops polling, so a task is spawned only after a failure.
+        // Make the first attempt without spawning a task, which would cost as much CPU time as funding the payment. The
+        // strategy completes the attempt even if the caller stops polling, so a task is needed only after a failure.
         if !call.must_look_up_first().map_err(add_reference)? && !slot.0.must_wait() {
             let pending = call.enqueue(payment.request(), Some(Box::new(slot))).map_err(add_reference)?;
             match self.wait_for(pending, call.deadline).await.map_err(add_reference)? {
@@ -55,7 +55,7 @@ impl Account {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::Invalid`] if the list is empty or too long, or pays this party. Otherwise as [`Self::pay`].
+    /// [`ErrorKind::Invalid`] if the list is empty, is too long or pays this party, or any error of [`Self::pay`].
     #[compiled_once]
     pub async fn pay_many(&self, reference: &str, payments: &[(Party, Amount)]) -> Result<Settlement, Error> {
         let (count, count_max) = (payments.len(), Limits::V1.legs_max);
@@ -97,8 +97,8 @@ impl Account {
         self.write(reference, Payment { kind: EventKind::Issued, leg, amount }).await
     }
 
-    /// Permanently sets the name and decimals of an asset that this party issues. The symbol identifies the call, so it is safe
-    /// to repeat.
+    /// Permanently sets the name and decimals of an asset that this party issues. The symbol acts as the idempotency
+    /// key, so the call is safe to repeat.
     ///
     /// ```
     /// # client::example!(alice, bob => {
@@ -164,7 +164,7 @@ impl Write for Payment {
     }
 }
 
-/// The write behind `pay_many`: several payments that settle atomically as the legs of one set of terms.
+/// The operation that implements `pay_many`: several payments that settle atomically as the legs of one set of terms.
 struct Payments {
     legs: Vec<Leg>,
     assets: BTreeMap<AssetType, Asset>,
@@ -212,8 +212,8 @@ impl Write for Payments {
 impl Write for AssetDescription {
     type Output = Asset;
 
-    // once references are pruned, the ledger commits a second description but ignores it, so check for the first
-    // beforehand
+    // Always check first whether the asset is already defined. After references are pruned, the ledger would commit a
+    // second definition but ignore it.
     fn needs_lookup_first(&self, _call: &Call, _is_recent_reference: bool) -> bool {
         true
     }

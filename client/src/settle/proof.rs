@@ -68,8 +68,9 @@ pub fn verify_proof(proof: &[u8], trusted: &mut dyn KeySource) -> Result<Settlem
 }
 
 impl Account {
-    /// Exports the proof of this party's settlement as JSON, for [`verify_proof`] or `seriatim verify proof`. Fetch it before
-    /// the transaction is pruned. It includes the attestations so far, and reveals any other settlements in the transaction.
+    /// Exports the proof of this party's settlement as JSON, for [`verify_proof`] or `seriatim verify proof`. Call this
+    /// before the transaction is pruned. The proof includes the attestations made so far, and reveals any other
+    /// settlements in the transaction.
     ///
     /// ```
     /// # client::example!(alice, bob, usd => {
@@ -197,7 +198,7 @@ impl Ledger {
                 Verdict::Refuted(_) | Verdict::Inconclusive(_) => {}
             }
         }
-        // the verdict of a removed prover counts only where the ledger itself still counts the batch as attested
+        // Ignore the attestations of removed provers, unless the ledger itself still reports the batch as attested.
         provers.retain(|key| status.prover(key).is_some() || status.attested_batch >= batch);
         Ok(provers.len() >= usize::from(status.required.max(1)))
     }

@@ -19,8 +19,8 @@ use crate::{ReferenceForms, quoted_text};
 const DEFAULT_EXPIRY: Duration = Duration::from_secs(600);
 
 impl Account {
-    /// Proposes a trade, which locks the amount to deliver until the proposal ends. A repeat returns the proposal's current
-    /// [state](Settlement::state). To renew a proposal that has ended, use a new reference.
+    /// Proposes a trade, which locks the amount to deliver until the proposal ends. Repeating the call returns the
+    /// proposal's current [state](Settlement::state). To renew a proposal that has ended, use a new reference.
     ///
     /// ```
     /// # client::example!(alice, bob, usd, bond => {
@@ -50,8 +50,8 @@ impl Account {
     /// ```
     ///
     /// # Errors
-    /// Code 420 if the proposal does not exist yet, 432 if its amounts differ, 422 if it has ended, or 213 if it was accepted
-    /// under another reference. Otherwise as [`Self::pay`].
+    /// Code 420 if the proposal does not exist yet, 432 if its amounts differ, 422 if it has ended, or 213 if it was
+    /// accepted under another reference. Any error of [`Self::pay`] is also possible.
     #[compiled_once]
     pub async fn accept(&self, reference: &str, trade: &Trade) -> Result<Settlement, Error> {
         self.write(reference, Accept(trade.side_of(self.party(), reference)?)).await
@@ -149,10 +149,10 @@ pub(super) fn map_allocation_expired(error: Error) -> Error {
     if error.code() == 204 { proposal_ended_error("has expired") } else { error }
 }
 
-/// The write that creates a proposal or hold. It allocates funds to the first leg, which the caller pays.
+/// The operation that creates a proposal or a payment hold. It allocates funds to the first leg, which the caller pays.
 pub(super) struct Propose {
     pub(super) legs: Vec<Leg>,
-    /// The amount of each leg, excluding the marker leg of a hold.
+    /// The amount of each leg, excluding the placeholder second leg of a payment hold.
     pub(super) amounts: Vec<Amount>,
     pub(super) expires_in: Duration,
 }
@@ -175,7 +175,8 @@ impl Write for Propose {
     }
 
     async fn find_existing(&self, call: &Call) -> Result<Option<Settlement>, Error> {
-        // a desk may have settled the same trade without a proposal
+        // Compare only the legs and not the event kind, because a desk may have settled the same trade without a
+        // proposal.
         call.original_settlement(call.reference_status().await?, |event| same_legs(&event.legs, &self.legs)).await
     }
 }
@@ -243,7 +244,7 @@ impl Call {
     }
 }
 
-/// Rejects or withdraws the proposal that has the call's reference.
+/// The operation that rejects or withdraws a proposal, which is identified by the proposer's reference.
 struct Cancel {
     proposer: Party,
 }
@@ -261,7 +262,8 @@ impl Write for Cancel {
             account.funded_proposal(self.proposer, &call.reference_forms, None).await?;
         let is_own =
             |output: &LiveOutput| matches!(output.contract, Contract::Allocation(locked) if locked.payer == party);
-        // any party can allocate further funds to the terms, and only a rejection refunds other parties' allocations
+        // Withdraw only if the proposer paid every allocation, and otherwise reject. Any party can allocate funds to
+        // the terms, and only a rejection refunds other parties' allocations.
         let withdraws = self.proposer == party && allocations.iter().all(is_own);
         let mut remaining = allocations.as_slice();
         while !remaining.is_empty() {

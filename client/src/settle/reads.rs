@@ -1,4 +1,4 @@
-//! An account's linearizable reads.
+//! Linearizable lookups of an account's settlements and proposals.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,8 +28,9 @@ pub(super) fn poll_intervals() -> impl FnMut() -> Duration {
 }
 
 impl Account {
-    /// The current state of the settlement with this party's reference. `None` does not prove that a write has failed: it may
-    /// be in flight, or its reference may have been pruned. To get a definite result, repeat the write.
+    /// Returns the current state of the settlement that uses this party's `reference`. `None` does not prove that a
+    /// write has failed: the write may be in flight, or its reference may have been pruned. To get a definite result,
+    /// repeat the write.
     ///
     /// ```
     /// # client::example!(alice, bob, usd => {
@@ -103,7 +104,7 @@ impl Account {
             .map_err(|error| error.unknown_if_unavailable().with_reference(reference))
     }
 
-    /// The unexpired proposals from and to this party.
+    /// Returns the unexpired proposals that this party has made or received.
     ///
     /// ```
     /// # client::example!(alice, bob, purchase => {
@@ -139,8 +140,8 @@ impl Account {
     }
 
     async fn find_final_settlement(&self, forms: &ReferenceForms) -> Result<Option<Settlement>, Error> {
-        // check for failure and expiry before the lookup, so that the lookup sees any settlement that committed before
-        // them
+        // Check for swap failure and expiry before the lookup. In the opposite order, a settlement that commits in
+        // between would be reported as failed.
         let failure = self.state.swaps.lock().failure(forms.plain());
         let elapsed_not_after = self.elapsed_not_after().await?;
         match (self.find_settlement(forms).await?, elapsed_not_after, failure) {
@@ -153,7 +154,8 @@ impl Account {
         }
     }
 
-    /// The current state of a reference's settlement.
+    /// Converts the result of a reference lookup to the settlement in its current state, or `None` if the reference was
+    /// not found.
     #[compiled_once]
     pub(super) async fn settlement_from_status(&self, status: ReferenceStatus) -> Result<Option<Settlement>, Error> {
         let Some((first, head)) = status.found else { return Ok(None) };
@@ -178,7 +180,7 @@ impl Account {
             (found.state, found.transaction, found.batch, found.time) =
                 (end.state, end.transaction, end.batch, end.time);
         } else if current.proposals.first().and_then(latest_expiry).unwrap_or(expires_at) <= now {
-            // an expiry has no transaction until the funds are returned
+            // Infer the expiry from the time, because no transaction records it until the funds are refunded.
             found.state = State::Expired;
         }
         Ok(Some(found))
@@ -235,7 +237,8 @@ impl Account {
             let (assets, consistency) = (&self.ledger().find_assets(ids).await?, Consistency::AtLeast(page.head.size));
             let describe = |mut proposal: Proposal| async move {
                 let terms = proposal.terms.id();
-                // skip settled terms, which are still listed if a leg was funded twice
+                // Skip terms that have already settled. The node still lists them as a proposal if a leg was funded
+                // twice.
                 if client.query_terms(&terms, consistency).await?.settled_by.is_some() {
                     return Ok(None);
                 }
@@ -269,8 +272,8 @@ impl Account {
     }
 }
 
-/// Keeps the allocations for the legs that the proposer funded. A counterparty can lock its own leg at any time, which must
-/// neither extend nor revive the proposal.
+/// Removes the allocations for legs that the proposer did not fund. A counterparty can fund its own leg at any time,
+/// and that must neither extend nor revive the proposal.
 fn retain_proposer_allocations(proposal: &mut Proposal, proposed: &SettlementEvent) {
     let is_proposed = |leg| proposed.allocations.iter().any(|(_, locked)| locked.leg == leg);
     proposal
@@ -278,7 +281,7 @@ fn retain_proposer_allocations(proposal: &mut Proposal, proposed: &SettlementEve
         .retain(|output| matches!(output.contract, Contract::Allocation(locked) if is_proposed(locked.leg)));
 }
 
-/// When the last of a proposal's allocations expires.
+/// Returns the latest expiry time among a proposal's allocations.
 fn latest_expiry(proposal: &Proposal) -> Option<LogTime> {
     let expiry = |output: &LiveOutput| match output.contract {
         Contract::Allocation(locked) => Some(locked.expires_at),

@@ -12,7 +12,8 @@ use crate::connection::idempotency::has_content;
 use crate::transaction::builder::chain_atomically;
 
 impl Account {
-    /// Destroys units of this party's own asset out of its balance. To redeem a holder's funds, have the holder pay them first.
+    /// Destroys units of an asset that this party issues, taking them from its own balance. To redeem a holder's funds,
+    /// have the holder pay them to this party first.
     ///
     /// ```
     /// # client::example!(alice, usd => {
@@ -22,7 +23,7 @@ impl Account {
     /// ```
     ///
     /// # Errors
-    /// [`super::ErrorKind::Invalid`] if the asset has another issuer. Otherwise as [`Self::pay`].
+    /// [`super::ErrorKind::Invalid`] if the asset has another issuer, or any error of [`Self::pay`].
     #[compiled_once]
     pub async fn redeem(&self, reference: &str, amount: Amount) -> Result<Settlement, Error> {
         let leg = amount.to_leg(self.party(), self.party())?;

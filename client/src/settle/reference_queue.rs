@@ -10,8 +10,8 @@ use ledger::SettlementReference;
 use seams::sync::Mutex;
 use tokio::sync::oneshot;
 
-/// The minimum number of recent references that are tracked: enough for one offer's validity period at the peak write
-/// rate.
+/// The minimum number of recently used references that an account retains. The value covers all writes during a swap
+/// offer's validity period at the peak write rate.
 const RECENT_REFERENCES_MIN: usize = 100_000;
 
 #[derive(Clone, Default)]
@@ -21,7 +21,8 @@ pub(super) struct ReferenceQueues(Arc<Mutex<QueueState>>);
 /// only delays a write.
 #[derive(Default)]
 struct QueueState {
-    /// The waiting writes of each reference that has a write in flight.
+    /// The queue of waiting writes for each reference hash. An entry exists only while a write with that reference is
+    /// in flight.
     queues: HashMap<u64, WaitingWrites, FixedState>,
     recent_references: HashSet<u64, FixedState>,
     older_references: HashSet<u64, FixedState>,
@@ -33,7 +34,7 @@ type WaitingWrites = VecDeque<oneshot::Sender<()>>;
 pub(super) struct QueueSlot {
     reference_queues: ReferenceQueues,
     key: u64,
-    /// Whether the account has recently been called with the reference.
+    /// Whether a recent write of this account used the same reference.
     pub(super) is_recent_reference: bool,
     start_signal: Option<oneshot::Receiver<()>>,
 }

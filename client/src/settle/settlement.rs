@@ -33,13 +33,14 @@ pub struct Settlement {
 pub enum Kind {
     /// One party pays one or more others. A hold is a payment in the state [`State::Proposed`].
     Payment,
-    /// An issuer pays out of new supply.
+    /// An issuer creates new units and pays them to a party.
     Issue,
-    /// Supply is destroyed. The transfer names the holder as both payer and receiver.
+    /// An issuer destroys units of its asset. The transfer lists the holder as both payer and receiver.
     Redemption,
     /// Several parties pay each other.
     Trade,
-    /// The ledger does not show who paid whom, or has pruned the details. An event's changes are still exact.
+    /// The settlement cannot be classified, because the ledger does not show who paid whom or has pruned the details.
+    /// The balance changes in its event are still exact.
     Other,
 }
 
@@ -81,9 +82,9 @@ impl Settlement {
         self.kind
     }
 
-    /// When the [transaction](Self::transaction) committed, by the ledger's clock. Events and new writes always have a
-    /// time. The time is `None` for a listed proposal without a reference, and may be `None` if the transaction that
-    /// ended a proposal was pruned.
+    /// Returns the ledger time at which the [transaction](Self::transaction) committed. Events and new writes always
+    /// have a time. The time is `None` for a listed proposal without a reference, and may be `None` if the transaction
+    /// that closed a proposal was pruned.
     ///
     /// ```
     /// # client::example!(ledger, alice, bob, usd => {
@@ -96,7 +97,7 @@ impl Settlement {
         self.time.map(to_system_time)
     }
 
-    /// The state when the settlement was read.
+    /// Returns the settlement's state at the time when it was read.
     ///
     /// ```
     /// # client::example!(alice, purchase => {
@@ -121,7 +122,8 @@ impl Settlement {
         self.transaction
     }
 
-    /// The batch that contains the transaction. It is unknown for a verified proof, and for a proposal without a reference.
+    /// Returns the number of the batch that contains the transaction. Returns `None` if the settlement was read from a
+    /// proof, or is a proposal without a reference.
     ///
     /// ```
     /// # client::example!(alice, bob, usd => {
@@ -133,7 +135,8 @@ impl Settlement {
         self.batch
     }
 
-    /// The id of a trade, a hold or a payment with several transfers. It is the same for all parties and in every state.
+    /// Returns the terms id of a trade, a payment hold or a payment with several transfers. The id is the same for all
+    /// parties and in every state.
     ///
     /// ```
     /// # client::example!(alice, bob, purchase, sale => {
@@ -172,7 +175,7 @@ impl Settlement {
         &self.references
     }
 
-    /// One party's reference for the settlement.
+    /// Returns the reference that `party` gave to the settlement, if it is known.
     ///
     /// ```
     /// # client::example!(alice, bob, usd => {
@@ -185,7 +188,7 @@ impl Settlement {
         self.references.iter().find(|(owner, _)| *owner == party).map(|(_, reference)| reference.as_str())
     }
 
-    /// When an open proposal expires.
+    /// Returns the expiry time of an open proposal, or `None` in any other state.
     ///
     /// ```
     /// # client::example!(ledger, alice, purchase => {
@@ -197,9 +200,11 @@ impl Settlement {
         self.expires_at.filter(|_| self.state == State::Proposed).map(to_system_time)
     }
 
-    /// Whether the write found that an earlier call had already made this settlement. Use this only for diagnostics:
-    /// after a crash, every result that your application sees may be a repeat. If one process makes an offer and
-    /// another completes it, the first process's `complete` returns the same settlement with this flag unset.
+    /// Returns whether an earlier call had already made this settlement. Use this only for diagnostics: after a crash,
+    /// every result that your application sees may be a repeat.
+    ///
+    /// If another process completes a swap that this process offered, `complete` in this process returns the same
+    /// settlement but does not mark it as a repeat.
     ///
     /// ```
     /// # client::example!(alice, bob, usd => {
@@ -283,7 +288,7 @@ pub(super) fn to_system_time(time: LogTime) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_millis(time.unix_millis())
 }
 
-/// Returns the asset of each leg, excluding the marker leg of a hold.
+/// Returns the asset of each leg, excluding the placeholder second leg of a payment hold.
 pub(super) fn assets_of(legs: &[Leg]) -> impl Iterator<Item = AssetType> {
     without_marker(legs).iter().map(|leg| leg.asset)
 }
@@ -342,7 +347,7 @@ impl Transfer {
         self.payer
     }
 
-    /// The party that receives.
+    /// Returns the party that receives the funds.
     ///
     /// ```
     /// # client::example!(alice, bob, usd => {
@@ -355,7 +360,7 @@ impl Transfer {
         self.receiver
     }
 
-    /// The amount, which is positive.
+    /// Returns the transferred amount, which is always positive.
     ///
     /// ```
     /// # client::example!(alice, bob, usd => {

@@ -18,8 +18,9 @@ use crate::{Client, KeySigner, PolicySigner, Prepared, Signer};
 const FAILURE_RESOURCE: &str = "signer";
 const REFUSAL_RESOURCE: &str = "signer-refusal";
 
-/// The error with which a [`Signer`] declines a transaction. The write then fails as [`super::ErrorKind::Rejected`]. Any other error
-/// makes it [`super::ErrorKind::Unavailable`], which tells the application to repeat it.
+/// Creates the error that a [`Signer`] returns to decline a transaction. The write then fails as
+/// [`super::ErrorKind::Rejected`]. Any other signer error becomes [`super::ErrorKind::Unavailable`], which tells the
+/// application to retry.
 ///
 /// ```
 /// # client::example!(=> {
@@ -74,7 +75,7 @@ impl CheckedSigner {
         &self,
         signing: impl Future<Output = Result<T, Problem>>,
     ) -> Result<T, Problem> {
-        // a panic in the application's signer must not stop the account's strategy
+        // Convert a panic in the application's signer to an error, so that it does not stop the account's funding task.
         let panicked = |_payload| Err(Problem::new(ProblemKind::Forbidden, "it panicked"));
         let signing = AssertUnwindSafe(signing).catch_unwind().map(|result| result.unwrap_or_else(panicked));
         let timed_out =

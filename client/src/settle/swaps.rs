@@ -1,4 +1,5 @@
-//! Trades in one transaction that both parties sign. The application delivers the two messages.
+//! Swaps: trades that settle in one transaction that both parties sign. The application delivers the offer and the
+//! acceptance between them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +17,8 @@ use crate::connection::idempotency::{has_content, same_legs};
 use crate::funding::strategy::{OpenOffer, SwapOptions, Swapper};
 use crate::{SwapAcceptance, SwapFault, SwapOffer, look_alike};
 
-/// How long [`Account::wait`] can still report why a countersigned swap failed.
+/// How long the error of a failed swap is retained, so that [`Account::wait`] can report it to the countersigning
+/// party.
 const FAILURE_RETENTION: Duration = Duration::from_secs(600);
 
 /// The result of [`Account::offer`] and [`Account::countersign`].
@@ -25,7 +27,7 @@ const FAILURE_RETENTION: Duration = Duration::from_secs(600);
 pub enum SwapStep {
     /// Deliver this message to the counterparty over an authenticated channel.
     Send(Vec<u8>),
-    /// The call is a repeat, and the swap has already settled.
+    /// The swap has already settled through an earlier call, so there is no message to send.
     Settled(Settlement),
 }
 
@@ -46,7 +48,8 @@ struct CountersignedSwap {
 }
 
 impl OpenSwaps {
-    /// Whether the reference already belonged to another settlement when this account countersigned.
+    /// Returns whether `reference` was already used by a different settlement, `found`, when this account countersigned
+    /// its swap.
     pub(super) fn conflicts_with(&self, reference: &SettlementReference, found: &Settlement) -> bool {
         let is_other = |signed: &CountersignedSwap| {
             found.terms != Some(signed.offer.terms().id()) && found.time < Some(signed.signed_at)
@@ -62,8 +65,8 @@ impl OpenSwaps {
 }
 
 impl Account {
-    /// Starts a swap: reserves the funds in this process, and returns an unsigned offer for [`Self::countersign`]. A repeat
-    /// returns the same offer while it is valid, and a new one afterwards.
+    /// Starts a swap: reserves the funds in this process, and returns an unsigned offer for [`Self::countersign`].
+    /// Repeating the call returns the same offer while it is valid, and a new offer afterwards.
     ///
     /// ```
     /// # client::example!(alice, purchase => {
@@ -95,7 +98,7 @@ impl Account {
     ///
     /// # Errors
     /// Code 441 if the offer differs from the trade, 442 if it has expired, or 443 if it is valid beyond
-    /// [`Trade::expires_in`] or [`Self::not_after`]. Otherwise as [`Self::pay`].
+    /// [`Trade::expires_in`] or [`Self::not_after`]. Any error of [`Self::pay`] is also possible.
     #[compiled_once]
     pub async fn countersign(&self, reference: &str, trade: &Trade, offer: &[u8]) -> Result<SwapStep, Error> {
         let offer = SwapOffer::decode(offer).map_err(Error::from_swap_fault)?;
@@ -143,13 +146,13 @@ impl TradeSide {
         }
     }
 
-    /// The swap that the caller offered, if it has settled.
+    /// Looks up the swap that this account offered, and returns its settlement if it has settled.
     async fn find_settled_offer(&self, call: &Call) -> Result<Option<Settlement>, Error> {
         let status = call.reference_status().await?;
         if status.found.is_some() {
             call.account.state.swaps.lock().offers.remove(call.reference_forms.plain());
         }
-        // the same trade may have settled through a proposal
+        // Also match an accepted proposal, because the same trade may have settled that way instead of as a swap.
         let was_accepted = status.ended.as_ref().is_some_and(|(end, _)| end.kind == EventKind::Settled);
         let kind = if was_accepted { EventKind::Proposed } else { EventKind::Settled };
         call.original_settlement(status, |event| has_content(event, kind, &self.legs)).await
@@ -219,9 +222,9 @@ struct Countersign(TradeSide, SwapOffer);
 impl Write for Countersign {
     type Output = SwapStep;
 
-    /// A lookup is needed only if the call may repeat an earlier call of this account, possibly from before a restart.
-    /// Otherwise the counterparty has just checked that the swap is unsettled, and the ledger rejects a used reference
-    /// anyway.
+    /// Returns true if this account may already have countersigned the offer, possibly before a restart. A new offer
+    /// needs no duplicate check: the offering party has just checked that the swap is unsettled, and the ledger rejects
+    /// a reused reference.
     fn needs_lookup_first(&self, call: &Call, is_recent_reference: bool) -> bool {
         let validity = self.0.trade.expires_in.unwrap_or(SwapOptions::default().validity);
         is_recent_reference || self.1.valid_until() <= call.account.state.opened_at.plus_millis(to_millis(validity))
@@ -241,7 +244,7 @@ impl Write for Countersign {
         }
         if let Some(earlier) = previous_acceptance {
             let renewed = call.account.client().renew_acceptance(&earlier, &*state.signer).await;
-            // the earlier acceptance may still be valid
+            // Report an outage as an unknown outcome, because the counterparty may still use the earlier acceptance.
             return Ok(SwapStep::Send(
                 renewed.map_err(|fault| Error::from_swap_fault(fault).unknown_if_unavailable())?.encode(),
             ));
@@ -318,7 +321,8 @@ impl Complete {
             .await?;
         checked.map_err(|fault| {
             let error = Error::from_swap_fault(SwapFault::unauthorised(&fault));
-            // an earlier call may have sent this party's signature, which the counterparty can still use
+            // Report retired keys as an unknown outcome. An earlier call may have sent this party's signature, which
+            // the counterparty can still use.
             if fault == AuthorizationFault::Retired { Error::outcome_unknown(error) } else { error }
         })
     }
@@ -327,9 +331,8 @@ impl Complete {
 impl Write for Complete {
     type Output = Settlement;
 
-    /// Requires a lookup unless the offer is still open, which means that this process has not submitted it. The ledger
-    /// responds to a resubmitted transaction with its original outcome, so submitting would not reveal that the call is
-    /// a repeat.
+    /// Returns true unless this process still has the unsubmitted offer. Without a lookup, a repeated call would look
+    /// like a new one, because the ledger returns the original outcome for a resubmitted transaction.
     fn needs_lookup_first(&self, call: &Call, _is_recent_reference: bool) -> bool {
         let is_accepted = |open_offer: &OpenOffer| open_offer.offer().valid_until() == self.1.body().valid_until;
         !call.account.state.swaps.lock().offers.get(call.reference_forms.plain()).is_some_and(is_accepted)
@@ -339,7 +342,8 @@ impl Write for Complete {
         let (Self(side, acceptance), account, reference) = (self, &call.account, call.reference()?);
         let (terms, context) = (side.terms(call), account.client().context().await?);
         check_validity(call.account.not_after, acceptance.body().valid_until)?;
-        // Once history is pruned, nodes cannot report the outcome of an expired transaction. The reference still shows it.
+        // Fail without submitting if the transaction has expired, because its outcome may have been pruned. The
+        // reference lookup after the failure still shows whether the swap settled.
         let valid_until = acceptance.body().valid_until;
         if account.ledger().has_log_time_reached(valid_until).await? {
             return Err(map_to_offer_expired(

@@ -21,7 +21,7 @@ pub struct Trade {
 }
 
 impl Trade {
-    /// A trade in which the caller delivers one amount and receives the other.
+    /// Creates a trade in which the caller delivers one amount to the counterparty and receives the other.
     ///
     /// ```
     /// # client::example!(alice, bob, usd, bond => {
@@ -33,8 +33,8 @@ impl Trade {
         Self { counterparty, deliver, receive, expires_in: None, their_reference: None }
     }
 
-    /// Sets how long the caller's funds may be tied up. The default is 10 minutes for a proposal and 20 seconds for a swap.
-    /// A repeat does not extend the time.
+    /// Sets how long the caller's funds may be locked. The default is 10 minutes for a proposal and 20 seconds for a
+    /// swap. Repeating a call does not extend the time.
     ///
     /// ```
     /// # client::example!(alice, purchase => {
@@ -45,8 +45,8 @@ impl Trade {
         Self { expires_in: Some(time), ..self }
     }
 
-    /// Names the counterparty's proposal or offer, if its reference differs from the caller's. For a proposal without a
-    /// reference, pass its [terms id](Settlement::terms) as text.
+    /// Sets the reference of the counterparty's proposal or offer, if it differs from the caller's reference. For a
+    /// proposal without a reference, pass its [terms id](Settlement::terms) as text.
     ///
     /// ```
     /// # client::example!(alice, bob, purchase, sale => {
@@ -74,9 +74,9 @@ impl Trade {
 /// One party's side of a trade, validated and converted to legs.
 pub(super) struct TradeSide {
     pub(super) trade: Trade,
-    /// The caller's leg, then the counterparty's.
+    /// The trade's two legs: the caller's payment, followed by the counterparty's payment.
     pub(super) legs: Vec<Leg>,
-    /// The counterparty's reference.
+    /// The reference under which the counterparty proposed or offered the trade.
     pub(super) counterparty_reference: ReferenceForms,
 }
 

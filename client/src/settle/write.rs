@@ -1,11 +1,11 @@
-//! The loop that makes every write safe to repeat.
+//! The retry loop that makes every write idempotent.
 //!
 //! ```text
 //! attempt ── committed ──► result
 //!    ▲  └─── failed ──► read the ledger ── already done ──► original result, or a conflict
 //!    └─── transient ────────┴── otherwise ──► error
 //! ```
-//! The ledger refuses a used reference, so a new write needs no read. Invariants:
+//! The ledger rejects a reused reference, so a new write can be submitted without reading the ledger first. Invariants:
 //! 1. A failure is reported as definite only after a later linearizable read has shown that the write is not on the ledger.
 //! 2. An account's writes with one reference run one at a time, so none is rejected while an earlier one is in flight.
 
@@ -28,15 +28,15 @@ use crate::funding::strategy::{self, Request, RequestGuard};
 use crate::transaction::outcome::SignedSubmission;
 use crate::{Outcome, Prepared, Rebuilds, ReferenceForms, TransactionBuilder};
 
-/// How far ahead `not_after` may be: 30 days. This bounds how early an attempt can have committed, and so shows whether its
-/// reference can have been pruned.
+/// The maximum time between a call and its `not_after` deadline: 30 days. This gives an earliest possible commit time,
+/// from which the client determines whether the call's reference may have been pruned.
 const NOT_AFTER_LEAD_MS_MAX: u64 = 30 * 86_400_000;
 
-/// After a repeated write, the account looks up references before submitting until this many writes have turned out to
-/// be new. Repeated writes tend to arrive in bursts.
+/// The number of subsequent writes that look up their reference before submitting, after a duplicate write is detected.
+/// Duplicate writes tend to arrive in bursts.
 const EXPECTED_REPEATS: u32 = 8;
 
-/// A committed transaction.
+/// The id, batch number and log time of a committed transaction.
 #[derive(Clone, Copy)]
 pub(super) struct CommittedTransaction {
     transaction: TransactionId,
@@ -54,8 +54,8 @@ impl From<strategy::Settled> for CommittedTransaction {
 pub(super) trait Write: Send + Sync + 'static {
     type Output: Send;
 
-    /// Returns whether to look up the write before the first attempt, because the attempt might not reveal that the
-    /// call is a repeat. The flag says whether the account has recently been called with the same reference.
+    /// Returns whether to check the ledger for this write before the first attempt, because the attempt alone might not
+    /// detect a duplicate. `_is_recent_reference` is true if a recent write of the account used the same reference.
     fn needs_lookup_first(&self, _call: &Call, _is_recent_reference: bool) -> bool {
         false
     }
@@ -110,7 +110,7 @@ impl Account {
         }
     }
 
-    /// This handle's `not_after`, if the ledger's clock has reached it.
+    /// Returns the account's `not_after` deadline if the ledger's clock has reached it, and `None` otherwise.
     pub(super) async fn elapsed_not_after(&self) -> Result<Option<LogTime>, Error> {
         let Some(time) = self.not_after else { return Ok(None) };
         Ok(self.ledger().has_log_time_reached(time).await?.then_some(time))
@@ -147,7 +147,7 @@ impl Call {
         )
     }
 
-    /// Whether the call must read the ledger before its first attempt.
+    /// Returns whether the call must check the ledger for a duplicate before its first attempt.
     pub(super) fn must_look_up_first(&self) -> Result<bool, Error> {
         let limit = self.account.not_after.map(|not_after| (not_after, self.account.client().now()));
         if limit.is_some_and(|(not_after, now)| not_after > now.plus_millis(NOT_AFTER_LEAD_MS_MAX)) {
@@ -230,7 +230,7 @@ impl Call {
         account.ledger().retry(remaining, read).await.map_err(Error::unknown_if_unavailable)
     }
 
-    /// The reference for a new transaction.
+    /// Returns the call's normalised reference, or an error if the reference cannot be used for a new settlement.
     pub(super) fn reference(&self) -> Result<SettlementReference, Error> {
         self.reference_forms.for_new().cloned().map_err(|fault| Error::invalid(format_args!("the reference {fault}")))
     }
@@ -243,8 +243,8 @@ impl Call {
         Ok(status)
     }
 
-    /// Returns the settlement that already has the reference, marked as a repeat. Fails with a reference conflict if
-    /// `is_same_write` is false for its event.
+    /// Returns the settlement that already uses the reference, with `is_repeat` set. Fails with a reference conflict if
+    /// `is_same_write` returns false for that settlement's event.
     pub(super) async fn original_settlement(
         &self,
         status: ReferenceStatus,
@@ -300,7 +300,8 @@ impl Call {
         self.require_committed(self.submit(vec![prepared]).await?)
     }
 
-    /// Signs and submits a transaction or an atomic group, and resolves its outcome until the deadline. After an error, nothing was sent.
+    /// Signs and submits a transaction or an atomic group, and tries to resolve an unknown outcome until the deadline.
+    /// An error means that nothing was sent.
     #[compiled_once]
     pub(super) async fn submit(&self, members: Vec<Prepared>) -> Result<Outcome, Error> {
         let (client, signers, mut signed) =
@@ -321,7 +322,8 @@ impl Call {
     }
 
     pub(super) fn require_committed(&self, outcome: Outcome) -> Result<CommittedTransaction, Error> {
-        // a fresh rebuild counter is enough, because the call's deadline limits the attempts
+        // Check whether a rebuilt transaction could succeed. Rebuilds need not be counted across attempts, because the
+        // call's deadline limits them.
         let is_outdated = Rebuilds::default().should_rebuild(self.account.client(), &outcome);
         match outcome {
             Outcome::Committed { record, batch } => {

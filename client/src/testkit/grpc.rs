@@ -1,4 +1,4 @@
-//! Serves a node of this process over gRPC, for tests of other processes.
+//! Exposes an in-process test node over gRPC, so that other processes can connect to it.
 
 use std::io;
 use std::sync::Arc;
@@ -19,11 +19,12 @@ use crate::connection::api::{BatchStream, LedgerApi};
 
 type ResponseStream<T> = BoxStream<'static, Result<T, Status>>;
 
-/// Serves a node, usually a [`super::LocalNode`], without TLS. Dropping the future stops it from accepting connections.
+/// Serves a node, usually a [`super::LocalNode`], over gRPC without TLS. Dropping the future stops the server from
+/// accepting connections.
 ///
 /// # Errors
 /// If the server fails.
-// generic, so that the server is compiled only into binaries that call this function
+// This function is generic so that the server is compiled only into binaries that call it.
 pub async fn serve_grpc<N: LedgerApi>(node: Arc<N>, listener: TcpListener) -> io::Result<()> {
     let service = Arc::new(NodeService(node));
     Server::builder()

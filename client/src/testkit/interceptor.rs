@@ -31,16 +31,16 @@ pub const APPLICATION_METHODS: &[&str] = &[
     "watch_events",
 ];
 
-/// A node's response to a call.
+/// A future that resolves to a node's response to a call.
 pub type ResponseFuture<T> = BoxFuture<'static, Result<T, Problem>>;
 
-/// An intercepted call. Applying it to a node sends the request to that node.
+/// An intercepted call, as a closure that sends the request to the node that it is given.
 pub trait NodeCall<T>: FnOnce(&dyn LedgerApi) -> ResponseFuture<T> + Send + 'static {}
 
 impl<T, F: FnOnce(&dyn LedgerApi) -> ResponseFuture<T> + Send + 'static> NodeCall<T> for F {}
 
-/// A wrapper, because a blanket implementation of [`LedgerApi`] would change the released API. It adds no await point
-/// and no task, which would change the schedule of a simulation.
+/// Adapts an [`Interceptor`] to [`LedgerApi`], because a blanket implementation would change the released API. The
+/// adapter adds no await point or task, so it does not change a simulation's schedule.
 struct InterceptingNode<I>(I);
 
 impl<I: Debug> Debug for InterceptingNode<I> {
@@ -51,12 +51,13 @@ impl<I: Debug> Debug for InterceptingNode<I> {
 
 macro_rules! define_interceptor {
     ($($kind:ident { $($name:ident($request:ident) -> $response:ty;)+ })+) => {
-        /// A test double for a node. Every call that it does not override goes to [`Self::intercept`].
+        /// A test double for a node. Any method that the test does not override calls [`Self::intercept`].
         pub trait Interceptor: Sized + Send + Sync + Debug + 'static {
             /// Handles a call of the [`LedgerApi`] method with this name, usually by applying `call` to another node.
             fn intercept<T: Send + 'static>(&self, method: &'static str, call: impl NodeCall<T>) -> ResponseFuture<T>;
 
-            /// Whether an optional method reaches [`Self::intercept`]. Otherwise it fails at once as unsupported.
+            /// Returns whether the test double supports an optional [`LedgerApi`] method. An unsupported method fails
+            /// immediately, without calling [`Self::intercept`].
             #[must_use]
             fn supports(method: &str) -> bool {
                 APPLICATION_METHODS.contains(&method)
@@ -67,7 +68,8 @@ macro_rules! define_interceptor {
                 Arc::new(InterceptingNode(self))
             }
 
-            /// Handles [`LedgerApi::addressed`].
+            /// Handles [`LedgerApi::addressed`], which returns a connection that is bound to one ledger and
+            /// incarnation.
             fn addressed(&self, _ledger: Addressee) -> Option<Arc<dyn LedgerApi>> {
                 None
             }

@@ -29,7 +29,7 @@ use super::state::LocalLedgerState;
 use crate::connection::api::{BatchStream, ChangeStream, EventStream, LedgerApi, UpdateStream};
 use crate::transaction::outputs::sum_outputs;
 
-/// How many messages a pipeline queues in each direction.
+/// The maximum number of messages that a submission stream buffers in each direction.
 const PIPELINE_MESSAGES_MAX: usize = 4;
 /// The maximum number of outputs in a page of holdings.
 const PAGE_OUTPUTS_MAX: usize = 1_000;
@@ -51,7 +51,7 @@ pub enum Mishap {
     Refuse(Problem),
 }
 
-/// A separate connection to a local ledger.
+/// An in-process node of a [`super::LocalLedger`]. Tests can inject faults into each node independently.
 #[derive(Debug)]
 pub struct LocalNode {
     inner: Arc<LocalLedgerInner>,
@@ -78,12 +78,12 @@ impl LocalNode {
         self.submissions.planned_faults.lock().extend(planned_faults);
     }
 
-    /// Cancels the planned failures that have not happened yet.
+    /// Cancels the scheduled faults that have not been injected yet.
     pub fn forget_plans(&self) {
         self.submissions.planned_faults.lock().clear();
     }
 
-    /// How many planned failures have not happened yet.
+    /// Returns the number of scheduled faults that have not been injected yet.
     #[must_use]
     #[doc(hidden)]
     pub fn planned_failures(&self) -> usize {
@@ -95,15 +95,16 @@ impl LocalNode {
         self.submissions.held_submissions.send_modify(|held| *held = Some(held.take().unwrap_or_default()));
     }
 
-    /// Waits until at least `count` submissions are held. Submissions that queue behind a held submission in the same
-    /// pipeline do not count.
+    /// Waits until at least `count` submissions are delayed by [`Self::hold_submissions`]. Submissions that are queued
+    /// behind a delayed submission on the same stream do not count.
     pub async fn wait_until_held(&self, count: usize) {
         let mut held = self.submissions.held_submissions.subscribe();
-        // cannot fail, because the node owns the sender
+        // Ignore the result: the wait cannot fail, because the node owns the sender.
         drop(held.wait_for(|held| held.as_ref().map_or(0, Vec::len) >= count).await);
     }
 
-    /// Executes the held submissions in their order of arrival, even if their clients have given up or the node has stopped.
+    /// Executes the submissions that [`Self::hold_submissions`] delayed, in their order of arrival. They are executed
+    /// even if their clients have given up or the node has stopped.
     pub fn release_submissions(&self) {
         for HeldSubmission { submission, result } in
             self.submissions.held_submissions.send_replace(None).into_iter().flatten()
@@ -112,7 +113,8 @@ impl LocalNode {
         }
     }
 
-    /// How many messages the node's pipelines have received. One message can carry many submissions.
+    /// Returns the number of messages that the node has received on submission streams. One message can carry many
+    /// submissions.
     #[must_use]
     #[doc(hidden)]
     pub fn pipeline_messages(&self) -> usize {
@@ -124,7 +126,7 @@ impl LocalNode {
         self.is_running.send_replace(false);
     }
 
-    /// Starts the node again.
+    /// Restarts the node after [`Self::stop`], so that it serves calls again.
     pub fn start(&self) {
         self.is_running.send_replace(true);
     }
@@ -189,8 +191,8 @@ impl SubmissionExecutor {
         self.execute_now(request).await
     }
 
-    /// Serves a pipeline until it closes or fails. Without a cost model, requests are executed sequentially. With a
-    /// cost model, each submission is executed independently after its simulated delay.
+    /// Serves a submission stream until it closes or fails. Without a cost model, requests are executed sequentially.
+    /// With a cost model, each submission is executed independently after its simulated delay.
     async fn serve_pipeline(
         &self,
         requests: &mut mpsc::Receiver<wire::SubmitRequest>,
@@ -309,7 +311,8 @@ impl LedgerApi for LocalNode {
             let (outgoing, mut requests) = mpsc::channel(PIPELINE_MESSAGES_MAX);
             let (results, incoming) = mpsc::channel(PIPELINE_MESSAGES_MAX);
             seams::tasks::spawn(async move {
-                // cancelling drops the open submissions, as stopping a real node does
+                // A disconnect cancels `serve_pipeline` and drops the submissions in flight, as stopping a real node
+                // does.
                 tokio::select! {
                     biased;
                     () = disconnected => drop(results.send(Err(connection_reset())).await),

@@ -1,4 +1,5 @@
-//! The references that a [`super::LocalLedger`] retains. As on a real node, they can outlast their batches.
+//! Reference lookups for a [`super::LocalLedger`]. As on a real node, a reference can be retained after its batch is
+//! pruned.
 
 use ledger::reference_retention::ReferenceStatus;
 use ledger::{EventKind, Head, NoteId, Party, SettlementEvent, SettlementReference, TermsId, TransactionId};
@@ -7,7 +8,7 @@ use proto::convert::Proposal;
 use super::state::LocalLedgerState;
 
 impl LocalLedgerState {
-    /// The status of a reference that is not found.
+    /// Returns the lookup result for a reference that is not on the ledger.
     pub(super) fn absent_reference(&self) -> ReferenceStatus {
         ReferenceStatus::absent(self.head(), self.pruned_references)
     }
@@ -22,7 +23,7 @@ impl LocalLedgerState {
         status
     }
 
-    /// The status of the reference under which funds were last locked to an open proposal.
+    /// Looks up an open proposal's reference, using the latest transaction that allocated funds to `terms`.
     pub(super) fn proposal_reference(&self, terms: TermsId) -> ReferenceStatus {
         let mut status = self.absent_reference();
         let allocations = self.open_proposal(terms).into_iter().flat_map(|proposal| proposal.allocations);

@@ -1,4 +1,4 @@
-//! The state of a [`super::LocalLedger`]: maps in memory, changed by the ledger's own rules.
+//! The in-memory state of a [`super::LocalLedger`], which is updated with the production state transition rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -44,10 +44,10 @@ pub(super) struct LocalLedgerState {
     unspent: BTreeMap<OutputId, LiveOutput>,
     spent: BTreeMap<OutputId, TransactionId>,
     records: Vec<OutcomeRecord>,
-    /// The transaction that settled each of the terms.
+    /// Maps each settled terms id to the transaction that settled it.
     pub(super) settled_terms: BTreeMap<TermsId, TransactionId>,
     pub(super) refunds: BTreeMap<TermsId, Refund>,
-    /// The first description of each asset, with its log position.
+    /// The first description (name and decimals) that was committed for each asset, with its log position.
     descriptions: BTreeMap<AssetType, (Sequence, AssetDescription)>,
     /// The log position of the first output of each asset.
     first_uses: BTreeMap<AssetType, Sequence>,
@@ -66,23 +66,24 @@ pub(super) struct LocalLedgerState {
     pub(super) provable_size_min: Sequence,
     pub(super) incarnation: Option<[u8; 16]>,
     pruned_until: LogTime,
-    /// The events of each transaction that has any. They are pruned with the references, not with the batches.
+    /// The settlement events of each transaction. They are retained for as long as references are, even if their batch
+    /// is pruned.
     pub(super) retained_events: BTreeMap<TransactionId, BatchEvents>,
     pub(super) pruned_references: Option<ForgottenReferences>,
     pub(super) policies: PolicyTable,
     policy_records: Vec<PolicyRecord>,
 }
 
-/// A batch as it was applied, before it is filtered for a watcher.
+/// The complete update of one batch, before it is filtered for a subscriber's parties.
 #[derive(Debug, Clone)]
 struct StoredUpdate {
     update: Update,
-    /// For each consumed allocation, the parties to its terms. Their updates include the allocation although they may
-    /// not hold it.
+    /// Maps each consumed allocation to the parties of its terms. All of those parties see the allocation in their
+    /// updates, not only its holder.
     allocation_parties: BTreeMap<OutputId, BTreeSet<Party>>,
 }
 
-/// The complete tiles of the log's Merkle tree.
+/// The completed tiles (fixed-size blocks of hashes) of the log's Merkle tree.
 #[derive(Debug, Clone, Default)]
 struct Tiles(BTreeMap<TileId, Vec<u8>>);
 
@@ -158,7 +159,7 @@ impl LocalLedgerState {
         self.commitments.log()
     }
 
-    /// The owner's outputs after `after`, ascending by identifier, and whether there are more.
+    /// Returns a page of the owner's outputs with ids above `after`, in ascending order, and whether more pages follow.
     pub(super) fn holdings(&self, owner: &Party, after: Option<OutputId>, limit: usize) -> (Vec<LiveOutput>, bool) {
         let is_on_page = |output: &&LiveOutput| after.is_none_or(|after| output.id > after);
         let mut owned = self.unspent.values().filter(|output| output.contract.holder() == *owner).filter(is_on_page);
@@ -166,7 +167,8 @@ impl LocalLedgerState {
         (page, owned.next().is_some())
     }
 
-    /// The open proposals after `after`, ascending by the terms' identifier, and whether there are more.
+    /// Returns a page of the matching open proposals with terms ids above `after`, in ascending order, and whether more
+    /// pages follow.
     pub(super) fn proposals(
         &self,
         after: Option<TermsId>,
@@ -193,7 +195,8 @@ impl LocalLedgerState {
         self.pruned_until
     }
 
-    /// Simulates the pruning of one transaction that had expired by `expired_by`.
+    /// Simulates pruning: removes one transaction from the history, and advances the pruning cutoff time to
+    /// `expired_by`.
     pub(super) fn prune_transaction(&mut self, transaction: &TransactionId, expired_by: LogTime) {
         self.log_positions.remove(transaction);
         self.pruned_until = self.pruned_until.max(expired_by);
@@ -234,7 +237,7 @@ impl LocalLedgerState {
         self.pruned_before
     }
 
-    /// The part of a batch that concerns `parties`; `None` if the batch does not exist yet.
+    /// Returns a batch's update, filtered to `parties`, or `None` if the batch is pruned or does not exist yet.
     pub(super) fn update(&self, batch: u64, parties: &[Party], with_records: bool) -> Option<Update> {
         let stored = self.updates.get(&batch)?;
         let mut update = stored.update.clone();
@@ -265,7 +268,8 @@ impl LocalLedgerState {
     pub(super) fn changes(&self, batch: u64, parties: &[Party], with_unattributed: bool) -> Option<BatchChanges> {
         let Update { head, records, created, consumed, .. } = &self.updates.get(&batch)?.update;
         let explicit_events: Vec<_> = records.iter().flat_map(|record| self.events_of(record)).collect();
-        // a refund does not contain its terms, so a node finds the counterparties only until the proposal's batch is pruned
+        // Look up a refund's terms only while the proposal's batch is retained, as a real node does. The refund itself
+        // does not contain the terms.
         let terms_of = |(origin, allocation): &(Origin, Allocation)| {
             let is_retained =
                 self.log_positions.get(&origin.transaction).is_some_and(|(_, at)| *at >= self.pruned_before);
@@ -341,8 +345,8 @@ impl LocalLedgerState {
         received.iter().zip(results).enumerate().map(decide).collect()
     }
 
-    /// Applies a submission's transactions. Returns their results, and any refusals by signing policies, keyed by
-    /// transaction index.
+    /// Applies a submission's transactions, and returns their results. Also returns the reason for each transaction
+    /// that failed a signing policy check, keyed by transaction index.
     fn sequence(&mut self, members: &[Bytes], now: LogTime) -> (Vec<MemberResult>, BTreeMap<usize, PolicyRefusal>) {
         let head = self.head();
         let mut bundle = BundleBuilder::new();

@@ -1,4 +1,5 @@
-//! The address book: local names for parties, and the issuer that a bare symbol stands for. The ledger knows neither.
+//! The address book, which stores local names for parties and a default issuer for each asset symbol. These entries are
+//! not on the ledger.
 //!
 //! ```toml
 //! [parties]
@@ -21,13 +22,13 @@ use ledger::{AssetType, Party, Symbol};
 use crate::transaction::text::{find_disallowed_character, quoted_text};
 use file::BookSource;
 
-/// Names of parties and assets. A party may have several names.
+/// A local directory of party names and default asset issuers. A party may have several names.
 ///
 /// Names are compared ignoring case and visually indistinguishable differences. An 8-character BIC is the same name as
 /// its 11-character head office form, which ends with `XXX`.
 #[derive(Debug, Clone, Default)]
 pub struct AddressBook {
-    /// Each name and its party, indexed by the name's comparison key.
+    /// Each name and its party, keyed by the normalised, case-folded name.
     parties: BTreeMap<String, (String, Party)>,
     /// The display name of each party, which is the first name that it was given.
     display_names: BTreeMap<Party, String>,
@@ -43,13 +44,13 @@ impl PartialEq for AddressBook {
 
 impl Eq for AddressBook {}
 
-/// Why a name cannot be used.
+/// An error in validating, resolving or adding a name in the address book.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameFault {
     /// The text is not a valid name.
     #[error("{} is not a valid name: {}", quoted_text(.0), explain_invalid_name(.0))]
     Syntax(String),
-    /// The book has no such name.
+    /// The name is not in the address book.
     #[error(
         "unknown name {}: use an address (party1…) or 64 hexadecimal digits, or add the name to the address book",
         quoted_text(.0)
@@ -69,7 +70,7 @@ pub enum NameFault {
     Mistyped(String),
 }
 
-/// Why the file of an address book cannot be used.
+/// An error in loading or saving an address book file.
 #[derive(Debug, thiserror::Error)]
 #[error("address book {path}: {reason}")]
 pub struct AddressBookFault {
@@ -90,7 +91,7 @@ impl AddressBook {
     }
 
     /// Adds the entries of the file at `path`, if it exists. The entries may refer to names that are already in this
-    /// book.
+    /// address book.
     ///
     /// # Errors
     /// If the file cannot be read, or an entry is invalid or conflicts with this book.
@@ -105,15 +106,16 @@ impl AddressBook {
         Ok(book)
     }
 
-    /// Writes the book to a file, preserving the file's comments, entry order, line endings, links and permissions. If
-    /// the book was loaded from the same file, changes that others have made since then are preserved too.
+    /// Writes the address book to a file, preserving the file's comments, entry order, line endings, links and
+    /// permissions. If the address book was loaded from the same file, later changes by others are preserved too.
     ///
     /// # Errors
     /// If the file cannot be written, or a newly added name was concurrently given a different value in the file.
     pub fn save(&self, path: &Path) -> Result<(), AddressBookFault> {
         let is_source = self.source.path == path;
         let edit = |old: &[u8]| {
-            // UTF-16 becomes UTF-8 with a byte order mark, so that the same editor recognises the encoding
+            // Convert a UTF-16 file to UTF-8 with a byte order mark, so that the user's editor still recognises the
+            // encoding.
             let converted = |_not_utf8| seams::files::read_text(path).map(|text| format!("\u{feff}{text}"));
             let text = String::from_utf8(old.to_vec()).or_else(converted);
             let text = if is_source { text? } else { text.unwrap_or_default() };
@@ -132,8 +134,8 @@ impl AddressBook {
         name::normalise(text).ok_or_else(|| NameFault::Syntax(text.chars().take(160).collect()))
     }
 
-    /// Returns the comparison key of a name. All spellings of a name have the same key, except for the two forms of a
-    /// BIC. The key is not meant for display.
+    /// Returns the normalised key by which names are compared, which is not meant for display. All spellings of a name
+    /// have the same key, except that the 8-character and 11-character forms of a BIC differ.
     ///
     /// # Errors
     /// If the text is not a valid name.
@@ -180,7 +182,7 @@ impl AddressBook {
     /// Registers the asset, so that its symbol can be used without an issuer.
     ///
     /// # Errors
-    /// If the symbol stands for the asset of another issuer.
+    /// If the symbol is already registered for another issuer.
     pub fn name_asset(&mut self, asset: AssetType) -> Result<(), NameFault> {
         let known = *self.issuers.entry(asset.symbol).or_insert(asset.issuer);
         if known == asset.issuer {
@@ -242,13 +244,13 @@ impl AddressBook {
         self.display_names.get(party).map(String::as_str)
     }
 
-    /// The party's name, or else its address.
+    /// Formats a party for display: its name if the address book has one, and otherwise its address.
     #[must_use]
     pub fn party_text(&self, party: &Party) -> String {
         self.name_of(party).map_or_else(|| party.address(), str::to_owned)
     }
 
-    /// The shortest text that [`Self::asset`] reads as this asset.
+    /// Formats an asset as its symbol if that resolves to the same asset, and otherwise as `SYMBOL@ISSUER`.
     #[must_use]
     pub fn asset_text(&self, asset: &AssetType) -> String {
         if self.issuers.get(&asset.symbol) == Some(&asset.issuer) {

@@ -1,4 +1,4 @@
-//! Amounts as people write them, such as `1000.50`. They are converted digit by digit, so they are exact at any size.
+//! Parses and formats decimal amounts such as `1000.50`. The conversion works on digits, so it is exact at any size.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,7 +9,7 @@ use ledger::Quantity;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DecimalAmount {
     integer_part: String,
-    /// The digits after the point, if there is one.
+    /// The digits after the decimal point, or `None` if the amount has no decimal point.
     fraction: Option<String>,
 }
 
@@ -39,7 +39,7 @@ pub enum AmountFault {
 impl FromStr for DecimalAmount {
     type Err = AmountFault;
 
-    /// Digits may be grouped, as in `1_000`, `1'000` or `1 000`.
+    /// Parses a positive decimal amount. Digits may be grouped, as in `1_000`, `1'000` or `1 000`.
     fn from_str(text: &str) -> Result<Self, AmountFault> {
         let text: String = text.trim().chars().filter(|character| !matches!(character, '_' | '\'' | ' ')).collect();
         if text.contains(',') {

@@ -1,11 +1,12 @@
-//! The errors of building a transaction or a group.
+//! Errors that occur when building a transaction or an atomic group.
 
 use ledger::{AssetType, OutputId, Party, Quantity, Rejection, TermsId};
 
 /// Why a transaction cannot be built.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BuildFault {
-    /// A party pays more than its inputs and receipts cover, and the transaction references no grant that allows this.
+    /// A party pays more than it contributes or receives, and the transaction references no grant that allows a
+    /// negative position.
     #[error("406 Short: {party} needs {missing} more of {asset}")]
     Short {
         /// The party with insufficient funds.
@@ -26,7 +27,7 @@ pub enum BuildFault {
         /// The kind of output that the operation requires.
         expected: &'static str,
     },
-    /// The terms have no such leg.
+    /// The leg index is out of range for the terms.
     #[error("409 NoSuchLeg: {terms} have no leg {leg}")]
     NoSuchLeg {
         /// The id of the terms that do not have the requested leg.
@@ -34,7 +35,7 @@ pub enum BuildFault {
         /// The requested leg index.
         leg: u16,
     },
-    /// A group is empty or too large.
+    /// An atomic group is empty or has too many transactions.
     #[error("410 GroupSize: the group has {members} members, but must have 1 to {members_max}")]
     GroupSize {
         /// The number of transactions in the atomic group.
@@ -42,7 +43,7 @@ pub enum BuildFault {
         /// The maximum number of transactions in an atomic group.
         members_max: usize,
     },
-    /// A group contains the same transaction twice.
+    /// An atomic group contains the same transaction twice.
     #[error("411 MemberTwice: member {member} repeats an earlier member of the group")]
     MemberTwice {
         /// The index of the duplicate transaction in the group.
@@ -76,7 +77,7 @@ impl BuildFault {
     }
 }
 
-/// A [`Rejection`] as an error.
+/// A wrapper that implements [`std::error::Error`] for a [`Rejection`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct RejectionError(pub Rejection);

@@ -17,9 +17,8 @@ use crate::transaction::build_fault::BuildFault;
 use crate::transaction::context::{Context, ObservedHead};
 use crate::transaction::prepared::{Prepared, group};
 
-/// Builds a transaction from inputs, payments and terms. Any funds that a party contributes or receives from settled
-/// terms, and does not pay out, are returned as change in one position per asset. The required signers are derived from
-/// the operations.
+/// Builds a transaction from inputs, payments and terms. Each party's leftover funds, whether from its inputs or from
+/// settled terms, are returned as one change position per asset. The required signers are derived from the operations.
 ///
 /// The builder records its first error, and [`Self::prepare`] returns it.
 #[derive(Debug, Clone)]
@@ -31,7 +30,7 @@ pub struct TransactionBuilder {
     /// Indices into `movements.terms`, keyed by the nonce of the terms.
     terms_by_nonce: BTreeMap<u64, Vec<usize>>,
     supply: BTreeMap<AssetType, Quantity>,
-    /// Each party's running balance per asset: its inputs and receipts minus its payments.
+    /// Each party's running balance per asset: its inputs and received funds minus its payments.
     balances: BTreeMap<(Party, AssetType), Quantity>,
     signers: BTreeSet<Party>,
     notes: Vec<Note>,
@@ -69,8 +68,8 @@ impl TransactionBuilder {
         &self.context
     }
 
-    /// Replaces the context, so that the same content becomes a new transaction with a new id. The head that the
-    /// transaction is tied to is unchanged.
+    /// Replaces the context (ledger, limits, expiry and nonce), so that the same content becomes a new transaction with
+    /// a new id. A ledger head set with [`Self::after_head`] or observed by the client still applies.
     pub const fn renew(&mut self, context: Context) -> &mut Self {
         self.context = context;
         self
@@ -82,7 +81,7 @@ impl TransactionBuilder {
         self
     }
 
-    /// Ties the transaction to a head: a ledger that does not contain this head rejects it. This overrides
+    /// Makes the transaction valid only on a ledger whose log contains `head`. This overrides
     /// [`crate::ClientBuilder::sign_observed_head`], and applies to any number of signers.
     pub fn after_head(&mut self, head: &Head) -> &mut Self {
         self.seen_head = Some(SeenHead { size: head.size, log_root: head.log_root });
@@ -136,7 +135,8 @@ impl TransactionBuilder {
         self.change_supply(leg.asset, Some(leg.quantity)).adjust_balance(leg.payer, leg.asset, Some(leg.quantity))
     }
 
-    /// Destroys supply out of the inputs of `owner`. The asset's issuer must also sign.
+    /// Redeems an asset: destroys `quantity` units, which are taken from the inputs of `owner`. The asset's issuer must
+    /// also sign.
     pub fn redeem(&mut self, asset: AssetType, owner: Party, quantity: Quantity) -> &mut Self {
         self.require_positive(Part::Supply, quantity)
             .change_supply(asset, negated(quantity))
@@ -193,7 +193,7 @@ impl TransactionBuilder {
     /// and pay from their inputs or from funds received in the same transaction. This is also how a proposal is
     /// accepted. A party's receipts and change are combined into one position per asset, or none if they sum to zero.
     ///
-    /// Pass at most one allocation per leg. Terms that were proposed repeatedly have several.
+    /// Pass at most one allocation per leg, even if repeated proposals of the same terms created several.
     pub fn settle(&mut self, terms: &Terms, allocations: &[LiveOutput]) -> &mut Self {
         self.add_terms(terms, TermsAction::Settle);
         let mut funded = BTreeSet::new();
@@ -247,7 +247,7 @@ impl TransactionBuilder {
         self.signer(party)
     }
 
-    /// Permanently sets an asset's description. The asset's issuer must sign.
+    /// Permanently sets an asset's name and number of decimal places. The asset's issuer must sign.
     pub fn describe(&mut self, description: AssetDescription) -> &mut Self {
         self.signer(description.asset.issuer).notes.push(Note::Description(description));
         self
@@ -261,7 +261,8 @@ impl TransactionBuilder {
         self.clone().into_prepared()
     }
 
-    /// As [`Self::prepare`], but consumes the builder instead of copying it.
+    /// Completes and validates the transaction. Unlike [`Self::prepare`], this consumes the builder instead of cloning
+    /// it.
     pub(crate) fn into_prepared(mut self) -> Result<Prepared, BuildFault> {
         if let Some(fault) = self.first_fault.take() {
             return Err(fault);
@@ -317,7 +318,7 @@ impl TransactionBuilder {
         self
     }
 
-    /// Refuses quantities that are not positive: a negative payment would take from its receiver.
+    /// Records an error unless `quantity` is positive, because a negative payment would take funds from its receiver.
     fn require_positive(&mut self, part: Part, quantity: Quantity) -> &mut Self {
         if quantity.is_positive() {
             return self;
@@ -376,7 +377,7 @@ impl TransactionBuilder {
     }
 }
 
-/// An atomic group in which `second` spends the first output of `first`.
+/// Builds an atomic group of two transactions, in which `second` spends the first output of `first`.
 pub(crate) fn chain_atomically(first: Prepared, second: &mut TransactionBuilder) -> Result<Vec<Prepared>, BuildFault> {
     second.spend_all(first.outputs().first());
     group(vec![first, second.prepare()?], &second.context().limits)

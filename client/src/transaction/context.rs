@@ -4,7 +4,7 @@ use ledger::check::LedgerIdentity;
 use ledger::transaction::SeenHead;
 use ledger::{Body, Intent, Limits, LogTime, Party};
 
-/// The parameters of a transaction other than its intent: its ledger, limits, expiry and nonce.
+/// The parameters that every transaction needs: its ledger, limits, expiry and nonce.
 #[derive(Debug, Clone, Copy)]
 pub struct Context {
     /// The identity of the ledger.
@@ -13,7 +13,7 @@ pub struct Context {
     pub limits: Limits,
     /// The transaction's expiry. It cannot commit at or after this log time.
     pub valid_until: LogTime,
-    /// Distinguishes transactions that are otherwise equal.
+    /// A number that distinguishes otherwise identical transactions.
     pub nonce: u64,
 }
 
@@ -43,8 +43,9 @@ impl Context {
 pub(crate) struct ObservedHead(pub(crate) Option<SeenHead>);
 
 impl ObservedHead {
-    /// Returns the observed head only if the transaction has a single signer, because counterparties up to release
-    /// 0.3.0 refuse to co-sign a head.
+    /// Returns the ledger head to include in a transaction with these signers. Returns `None` unless there is exactly
+    /// one signer, because counterparties on release 0.3.0 or earlier refuse to sign a transaction that includes a
+    /// head.
     pub(crate) fn for_signers(self, signers: &[Party]) -> Option<SeenHead> {
         self.0.filter(|_| signers.len() == 1)
     }

@@ -1,4 +1,5 @@
-//! The errors of accounts and strategies. They are in this layer because swaps and the client return them too.
+//! The error types of accounts and contention strategies. They are defined in the transaction layer because swaps and
+//! the client return them too.
 
 use ledger::{Party, Quantity, Rejection};
 use proto::problem::explain;
@@ -31,7 +32,7 @@ pub enum Shortage {
         free: Quantity,
         /// The quantity that is reserved for other transactions.
         claimed: Quantity,
-        /// The quantity that is locked to settlement terms.
+        /// The quantity that is locked in the owner's open proposals.
         allocated: Quantity,
     },
     /// The owner has enough funds, but in positions that are too many or too large for one transaction. See
@@ -56,14 +57,15 @@ impl Shortage {
         }
     }
 
-    /// Advice for the application or the user.
+    /// Returns advice on how to resolve the shortage, for display to the user.
     #[must_use]
     pub fn advice(&self) -> &'static str {
         explain(self.code()).map_or("", |entry| entry.advice)
     }
 }
 
-/// Why a call did not execute its operation. This says nothing about earlier calls whose outcome is unknown.
+/// The reason why an account did not execute an operation. An earlier call with an unknown outcome may still have
+/// executed it.
 #[derive(Debug, thiserror::Error)]
 pub enum AccountFault {
     /// The party's funds are insufficient, reserved or too fragmented.
@@ -81,7 +83,7 @@ pub enum AccountFault {
     /// The inputs are already spent, or are reserved for another transaction.
     #[error("403 Claimed: the outputs are already in use or spent")]
     Claimed,
-    /// The terms have no leg that this party pays.
+    /// This party is not the payer of any leg of the terms, so there is nothing to fund.
     #[error("404 NothingToFund: the terms have no leg for this party to fund")]
     NothingToFund,
     /// Another party has not funded its leg yet.
@@ -110,8 +112,8 @@ impl AccountFault {
     }
 }
 
-/// The reason why a request failed. The request had no effect, except that it may have committed after
-/// [`Self::Unknown`] or [`Self::Stopped`].
+/// The reason why a request failed. The request had no effect unless the error is [`Self::Unknown`] or
+/// [`Self::Stopped`], in which case it may have committed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Unsettled {
     /// The ledger rejected the request's transaction.
@@ -135,13 +137,14 @@ pub enum Unsettled {
         /// The party that must fund the leg.
         payer: Party,
     },
-    /// The terms have no leg that this party pays.
+    /// This party is not the payer of any leg of the terms, so there is nothing to fund.
     #[error("404 NothingToFund: the terms have no leg for this party to fund")]
     NothingToFund,
     /// This strategy does not support the request.
     #[error("416 StrategyUnsupported: this strategy does not {0}")]
     Unsupported(&'static str),
-    /// Too many requests are open ([`crate::strategy::StrategyOptions::requests_max`]). Try again once some have a result.
+    /// The number of pending requests has reached [`crate::strategy::StrategyOptions::requests_max`]. Retry after some
+    /// have finished.
     #[error("417 TooManyOpen: too many requests are open: retry when some have finished")]
     TooManyOpen,
     /// No node accepted the transaction.

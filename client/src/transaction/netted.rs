@@ -13,7 +13,8 @@ use ledger::{AssetType, EventKind, Grant, Leg, Party, Quantity, SettlementEvent,
 
 pub use check::check_netting;
 
-/// The asset symbol of the marker grant that [`netting_marker`] returns.
+/// The asset symbol of a dummy grant. A netted transaction whose legs all cancel out creates or revokes this grant,
+/// because the ledger rejects empty transactions. See [`netting_placeholder_grant`].
 const MARKER_SYMBOL: &str = "NETTING-MARKER";
 
 /// A trade or payment within a netted transaction.
@@ -27,7 +28,7 @@ pub struct NettedTrade {
 }
 
 impl NettedTrade {
-    /// A trade with two or more legs.
+    /// Creates a netted trade from terms with two or more legs.
     #[must_use]
     pub const fn swap(terms: Terms, references: Vec<(Party, SettlementReference)>) -> Self {
         Self { terms, references }
@@ -76,8 +77,9 @@ fn payment_terms(leg: Leg, reference: &SettlementReference) -> Terms {
     Terms { nonce: !terms.nonce, ..terms }
 }
 
-/// Returns the party's marker: a grant to itself for an asset that is never issued. The ledger rejects a transaction
-/// without inputs and outputs, so when all legs cancel out, a party creates this grant, or revokes it if it exists.
+/// Returns a placeholder grant from `party` to itself, for an asset that is never issued. The ledger rejects a
+/// transaction without inputs and outputs, so when all legs cancel out, a party creates this grant, or revokes it if it
+/// exists.
 pub(crate) fn netting_marker(party: Party) -> Grant {
     let symbol = MARKER_SYMBOL.parse().expect("the constant is a symbol");
     Grant { asset: AssetType { issuer: party, symbol }, owner: party }

@@ -1,4 +1,4 @@
-//! Outcomes of transactions: definite, or unknown with a token that resolves them.
+//! Transaction outcomes. An outcome is either definite, or unknown with a token for resolving it later.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
@@ -44,14 +44,15 @@ pub enum Outcome {
     Unknown {
         /// The token to pass to [`crate::Client::resolve`] to learn the outcome.
         token: Unresolved,
-        /// Error 304, whose message gives the cause, or error 308 if the outcome has been pruned. The error always
-        /// reports its effect as unknown.
+        /// The reason why the outcome is unknown: error 308 if the outcome has been pruned, and otherwise error 304
+        /// with the cause in its message. Either error states that the transaction may have taken effect.
         problem: Problem,
     },
 }
 
 impl Outcome {
-    /// An unknown outcome. `cause` may come from a later attempt than the one that reached a node.
+    /// Creates an unknown outcome. `cause` is marked as having an unknown effect, because an earlier attempt may have
+    /// reached a node even if the last did not.
     pub(crate) fn unknown(token: Unresolved, cause: Problem) -> Self {
         Self::Unknown { token, problem: cause.with_unknown_outcome() }
     }
@@ -63,15 +64,16 @@ impl Outcome {
         Self::Unknown { token, problem: Problem { resource, ..Problem::new(ProblemKind::OutcomeUnknown, message) } }
     }
 
-    /// Reduces the outcomes of an atomic group to one: that of the transaction that caused a rejection, or else that of
-    /// the last transaction.
+    /// Returns the overall outcome of an atomic group: the outcome of the transaction that caused a rejection, or
+    /// otherwise of the last transaction.
     pub(crate) fn from_group(outcomes: Vec<Self>) -> Self {
         let is_root_cause =
             |outcome: &Self| !matches!(outcome.rejection(), Some(Rejection::GroupMemberRejected { .. }));
         outcomes.into_iter().max_by_key(is_root_cause).expect("a submission has as many outcomes as members")
     }
 
-    /// Whether the transaction got no log position because of its signatures.
+    /// Returns whether the transaction was excluded from the log because its signatures are invalid or do not satisfy a
+    /// signing policy.
     #[doc(hidden)]
     #[must_use]
     pub fn is_unauthorised(&self) -> bool {
@@ -89,8 +91,8 @@ impl Outcome {
         }
     }
 
-    /// Returns the token if the transaction is waiting to be signed again. Its outcome stays unknown until a signer
-    /// signs with its current keys or the transaction expires.
+    /// Returns the token for resolving the outcome if the transaction needs new signatures to satisfy a signing policy.
+    /// The outcome stays unknown until the signer signs with its current keys or the transaction expires.
     pub(crate) fn token_awaiting_signature(&self) -> Option<&Unresolved> {
         if let Self::Unknown { token, .. } = self { self.is_unauthorised().then_some(token) } else { None }
     }
@@ -164,10 +166,10 @@ pub(crate) const fn spent_input(rejection: &Rejection) -> Option<OutputId> {
 /// and resolved after a restart.
 #[derive(Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Unresolved {
-    /// The transactions submitted together: one, or an atomic group.
+    /// The encoded transactions of the submission, which is a single transaction or an atomic group.
     pub(crate) members: Vec<Vec<u8>>,
     pub(crate) ids: Vec<TransactionId>,
-    /// The index of the unresolved transaction in `members`.
+    /// The index of the unresolved transaction within its submission.
     pub(crate) member: u32,
     pub(crate) valid_until: LogTime,
 }
@@ -182,7 +184,7 @@ impl Unresolved {
         }
     }
 
-    /// The token of a transaction that was submitted by itself.
+    /// Creates the token for resolving a transaction that is not part of an atomic group.
     pub(crate) fn from_transaction(transaction: &SignedTransaction) -> Self {
         Self::from_submission(&SignedSubmission::from_transactions(std::slice::from_ref(transaction)), 0)
     }
@@ -202,13 +204,14 @@ impl Unresolved {
         ReceivedTransaction::decode(only).is_ok_and(|received| received.authorizations().any(|it| *it == UNSIGNED))
     }
 
-    /// Whether every signature was made by the key that it names. That key may have been retired.
+    /// Returns whether every signature is cryptographically valid. This does not check whether the signing keys have
+    /// been retired.
     pub(crate) fn has_valid_signatures(&self) -> bool {
         let is_valid = |received: ReceivedTransaction| received.claims().all(|(_, claim)| claim.is_valid());
         self.members.iter().all(|bytes| ReceivedTransaction::decode(bytes).is_ok_and(is_valid))
     }
 
-    /// The parties that sign, or the party whose policy changes.
+    /// Returns the transaction's signers or, for a policy change, the party whose policy changes.
     pub(crate) fn signers(&self) -> Vec<ledger::Party> {
         let received = self.members.get(self.member_index()).and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
         let Some(received) = received else { return Vec::new() };
@@ -219,7 +222,7 @@ impl Unresolved {
         saturating::to_usize(self.member)
     }
 
-    /// The unresolved transaction.
+    /// Returns the id of the unresolved transaction.
     ///
     /// # Panics
     /// Does not panic in practice, because the constructors and the decoder ensure that the token contains its
@@ -235,7 +238,7 @@ impl Unresolved {
         self.valid_until
     }
 
-    /// Encodes the token, to be stored.
+    /// Encodes the token for storage.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         canonical_bytes(self)
@@ -260,12 +263,12 @@ impl std::fmt::Debug for Unresolved {
     }
 }
 
-/// Transactions that are submitted together: one, or the members of an atomic group in order.
+/// The signed transactions of one submission: a single transaction, or an atomic group in order.
 #[derive(Debug, Clone)]
 pub(crate) struct SignedSubmission {
     pub(crate) members: Vec<Bytes>,
     pub(crate) ids: Vec<TransactionId>,
-    /// The latest `valid_until` of the members.
+    /// The latest expiry among the submission's transactions.
     pub(crate) valid_until: LogTime,
 }
 
@@ -291,8 +294,8 @@ impl SignedSubmission {
         (0..self.members.len()).map(outcome).collect()
     }
 
-    /// The outcomes after the last attempt failed with `problem`: unknown if any attempt may have been executed, and refused
-    /// otherwise.
+    /// Returns each transaction's outcome after the last submission attempt failed with `problem`. The outcome is
+    /// `Unknown` if any attempt may have been executed, and `Refused` otherwise.
     pub(crate) fn outcomes_after_failure(&self, problem: &Problem, may_have_executed: bool) -> Vec<Outcome> {
         self.map_outcomes(|member| {
             let problem = problem.clone();

@@ -5,14 +5,14 @@ use ledger::transaction::Origin;
 use ledger::view::{LiveOutput, Place};
 use ledger::{AssetType, Body, Contract, Intent, LogTime, OutcomeRecord, TermsId};
 
-/// The outputs that a committed transaction created, in output order. Empty for commands, whose outputs do not follow from
-/// the body.
+/// Returns the outputs that a committed transaction created, in order. The result is empty for a command, whose outputs
+/// cannot be derived from its body.
 #[must_use]
 pub fn outputs_of(record: &OutcomeRecord, body: &Body) -> Vec<LiveOutput> {
     filtered_outputs_of(record, body, |_any| true)
 }
 
-/// The outputs of [`outputs_of`] that are allocations to these terms.
+/// Returns the allocations that a committed transaction created for `terms`.
 #[must_use]
 pub fn allocations_of(terms: &TermsId, record: &OutcomeRecord, body: &Body) -> Vec<LiveOutput> {
     filtered_outputs_of(
@@ -22,8 +22,8 @@ pub fn allocations_of(terms: &TermsId, record: &OutcomeRecord, body: &Body) -> V
     )
 }
 
-/// Returns the outputs of [`outputs_of`] that match `predicate`. Ids are computed only for these outputs, because each
-/// id costs a hash.
+/// Returns a committed transaction's outputs that match `predicate`. Ids are computed only for these outputs, because
+/// each id costs a hash.
 pub(crate) fn filtered_outputs_of(
     record: &OutcomeRecord,
     body: &Body,

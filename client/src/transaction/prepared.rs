@@ -79,7 +79,8 @@ impl Prepared {
         Ok(Self { body, id, unsigned_bytes, signatures: BTreeMap::new(), size_bytes, size_bytes_max })
     }
 
-    /// Reads a signed transaction, so that a party can replace its signatures. `None` if it is invalid or changes a policy.
+    /// Decodes a signed transaction, so that a party can replace its signatures. Returns `None` if the transaction is
+    /// invalid or is a policy change.
     pub(crate) fn from_signed(bytes: &[u8], limits: &Limits) -> Option<Self> {
         let received = ReceivedTransaction::decode(bytes).ok().filter(|it| it.policy_change().is_none())?;
         let body = &received.transaction().body;
@@ -173,19 +174,19 @@ impl Prepared {
         self.size_bytes
     }
 
-    /// The parties that have to sign, ascending.
+    /// Returns the parties that must sign, in ascending order.
     #[must_use]
     pub fn required_signers(&self) -> &[Party] {
         &self.body.signers
     }
 
-    /// The parties that have not signed yet, ascending.
+    /// Returns the parties that have not signed yet, in ascending order.
     #[must_use]
     pub fn missing_signers(&self) -> Vec<Party> {
         self.body.signers.iter().filter(|party| !self.signatures.contains_key(party)).copied().collect()
     }
 
-    /// Signs with a key.
+    /// Signs the transaction with a party's founding key.
     ///
     /// # Errors
     /// If the key's party is not a signer.
@@ -204,7 +205,8 @@ impl Prepared {
         self.add_authorization(signer, Authorization::FoundingKey(signature))
     }
 
-    /// The message that a party's spend keys sign under this policy.
+    /// Returns the message that the party's spending keys must sign to authorise this transaction under the signing
+    /// policy `policy`.
     #[must_use]
     pub fn policy_message(&self, party: &Party, policy: &PolicyId) -> [u8; 48] {
         authorization_message(&self.id, self.body.atomic.as_ref(), party, policy)
@@ -250,14 +252,14 @@ impl Prepared {
         Ok(self.with_verified(party, authorization))
     }
 
-    /// A party's signatures so far.
+    /// Returns the signatures that `party` has added so far.
     #[doc(hidden)]
     #[must_use]
     pub fn authorization_of(&self, party: &Party) -> Option<&Authorization> {
         self.signatures.get(party)
     }
 
-    /// Replaces a party's signatures with ones that the caller has made or verified.
+    /// Replaces a party's signatures without verifying them. The caller must have created or verified them.
     #[doc(hidden)]
     #[must_use]
     pub fn with_verified(mut self, party: Party, authorization: Authorization) -> Self {
@@ -279,8 +281,8 @@ impl Prepared {
         self.body.signers.iter().map(|party| self.signatures.get(party).unwrap_or(&MISSING))
     }
 
-    /// Checks the limits on size and signature count, which signatures under signing policies can push a transaction
-    /// over.
+    /// Checks the limits on transaction size and signature count. A transaction can exceed them after signing, because
+    /// a signing policy may require several signatures per party.
     pub(crate) fn check_size(&self) -> Result<(), BuildFault> {
         let count = self.authorizations().map(Authorization::signature_count).sum();
         let [bytes, bytes_max, count, count_max] =
@@ -303,7 +305,7 @@ impl Prepared {
         if is_signer { Ok(()) } else { Err(SignatureFault::NotASigner(*party)) }
     }
 
-    /// The transaction with all its signatures.
+    /// Returns the fully signed transaction, ready for submission.
     ///
     /// # Errors
     /// If a required signer has not signed.
@@ -311,7 +313,7 @@ impl Prepared {
         self.into_signed().map(|(signed, _body)| signed)
     }
 
-    /// As [`Self::finish`], but also returns the body.
+    /// Returns the signed transaction together with its body, or an error if a required signer has not signed.
     pub(crate) fn into_signed(self) -> Result<(SignedTransaction, Body), SignatureFault> {
         let missing = self.missing_signers();
         if !missing.is_empty() {
@@ -416,20 +418,21 @@ impl SignedTransaction {
         self.valid_until
     }
 
-    /// The canonical bytes.
+    /// Returns the canonical encoding of the signed transaction.
     #[must_use]
     pub const fn bytes(&self) -> &Bytes {
         &self.bytes
     }
 
-    /// The token for [`crate::Client::resolve`], for a transaction that is submitted by itself and not in an atomic group.
+    /// Returns the token with which [`crate::Client::resolve`] determines this transaction's outcome. The transaction
+    /// must not be part of an atomic group.
     #[must_use]
     pub fn unresolved(&self) -> Unresolved {
         Unresolved::from_transaction(self)
     }
 
-    /// The references that the transaction uses, each with its party. After a crash, they identify the requests in a recovered
-    /// transaction, including payments.
+    /// Returns the transaction's references, each with the party that chose it. After a crash, use them to identify
+    /// which payments and trades a recovered transaction contains.
     #[must_use]
     pub fn references(&self) -> Vec<(Party, SettlementReference)> {
         let Ok(received) = ReceivedTransaction::decode(&self.bytes) else { return Vec::new() };

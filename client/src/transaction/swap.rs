@@ -30,8 +30,8 @@ use crate::transaction::prepared::{Prepared, SignatureFault};
 pub(crate) use check::{check_net_change, check_terms, require};
 pub use fault::SwapFault;
 
-/// The maximum number of change positions that a party accepts when it verifies an acceptance without its original
-/// offer. Strategies request fewer.
+/// The maximum number of change positions allowed when a swap acceptance is verified without the original offer, as
+/// after a restart. No strategy splits its change into more positions.
 const CHANGE_POSITIONS_MAX: usize = 128;
 
 /// One party's contribution to a swap: its funds and references.
@@ -46,8 +46,8 @@ pub struct SwapShare {
 }
 
 impl SwapShare {
-    /// Creates the share of `party`, which pays from the positions or grants in `funds` and attaches `references` to
-    /// the swap.
+    /// Creates the contribution of `party` to a swap. The party pays from the positions or grants in `funds`, and
+    /// attaches `references`.
     #[must_use]
     pub fn new<'a>(
         party: Party,
@@ -62,8 +62,8 @@ impl SwapShare {
         Self { pieces, ..self }
     }
 
-    /// Adds the share's signer, references and funds to a transaction. The swap's terms must be the most recently added
-    /// terms.
+    /// Adds the party as a signer of `transaction`, with its references and funds. The swap's terms must be the most
+    /// recently added terms.
     fn add_to(&self, transaction: &mut TransactionBuilder) {
         transaction.signer(self.party);
         for reference in &self.references {
@@ -85,7 +85,8 @@ impl SwapShare {
     }
 }
 
-/// The first message of a swap, with the terms and the offering party's share. An offer is unsigned and not binding.
+/// The first message of a swap, with the terms and the offering party's funds and references. An offer is unsigned and
+/// not binding.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct SwapOffer {
     cluster: ClusterId,
@@ -107,7 +108,7 @@ impl SwapOffer {
     /// Creates an offer for the ledger of `context`, which expires at the context's `valid_until`.
     ///
     /// # Errors
-    /// If the terms break a rule, or are not between the share's party and exactly one other.
+    /// If the terms break a rule, or are not between the offering party and exactly one counterparty.
     pub fn new(context: &Context, terms: Terms, share: SwapShare) -> Result<Self, SwapFault> {
         let (cluster, group) = (context.identity.cluster, context.identity.group);
         let offer = Self { cluster, group, valid_until: context.valid_until, terms, share };
@@ -121,7 +122,7 @@ impl SwapOffer {
         &self.terms
     }
 
-    /// The party that offers.
+    /// Returns the party that makes the offer.
     #[must_use]
     pub const fn party(&self) -> Party {
         self.share.party
@@ -160,9 +161,9 @@ impl SwapOffer {
         Ok(counterparty)
     }
 
-    /// Builds and checks the transaction with both shares, ready for the accepting party to sign. `agreed` holds the
-    /// terms that this party expects, and `context` supplies the ledger and the nonce. The caller must check that
-    /// [`Self::valid_until`] is acceptable.
+    /// Builds and checks the transaction with both parties' funds, ready for the accepting party to sign. `agreed`
+    /// contains the terms that this party expects, and `context` supplies the ledger and the nonce. The caller must
+    /// check that [`Self::valid_until`] is acceptable.
     ///
     /// # Errors
     /// If the offer has different terms or is addressed to another party, or the transaction would do anything other
@@ -226,8 +227,9 @@ impl SwapAcceptance {
         &self.authorization
     }
 
-    /// As [`SwapOffer::verify`], for an offering party that has lost its offer in a restart. The party cannot tell which of its
-    /// positions it offered, but all other checks apply. In particular, its balances change only as the terms specify.
+    /// Verifies an acceptance for an offering party that has lost its offer in a restart. The party cannot check which
+    /// positions it offered, but all other checks of [`SwapOffer::verify`] apply. In particular, its balances change
+    /// only as the terms specify.
     pub(crate) fn verify_without_offer(
         &self,
         context: &Context,
@@ -244,7 +246,8 @@ impl SwapAcceptance {
         let created = movements.outputs.iter().filter(|output| output.holder() == party);
         let mut pieces: Vec<_> = created.filter_map(Contract::value).take(CHANGE_POSITIONS_MAX + 1).collect();
         if pieces.len() > CHANGE_POSITIONS_MAX || pieces.iter().any(|(_, quantity)| !quantity.is_positive()) {
-            // allow only one position per asset, so that neither dust nor a debt can be added
+            // Fall back to allowing one position per asset, so that the counterparty cannot add tiny or negative
+            // positions.
             pieces.clear();
         }
         let share = SwapShare { party, funds, pieces, references: vec![reference.clone()] };

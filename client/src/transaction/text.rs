@@ -1,15 +1,15 @@
 //! Unicode normalisation of references and party names, so that strings that look identical compare as equal.
 //!
 //! ```text
-//! as written ─► tidy: invisible characters, blanks, dashes, widths, accents ─► plain: also letters that look alike
+//! input ─► normalise invisible characters, spaces, dashes, widths and accents ─► also replace look-alike letters
 //! ```
 //! Invariants:
 //! 1. Visually indistinguishable strings have the same normalised form, called the *plain form*. Letter case, `O` and
 //!    `0`, and `l` and `1` remain distinct.
 //! 2. Normalisation is idempotent, and leaves printable ASCII with single spaces unchanged.
 //!
-//! Plain forms are stored on the ledger. If the normalisation rules ever change, lookups must also try the old result
-//! as an earlier form.
+//! Normalised references are stored on the ledger. If the normalisation rules ever change, lookups must also try the
+//! result of the old rules.
 
 mod characters;
 mod letters;

@@ -19,7 +19,7 @@ impl Total {
         self.0 = self.0 - quantity.into();
     }
 
-    /// The sum, or the nearest quantity if it is out of range.
+    /// Converts the sum to a quantity, saturating at the bounds of `i128`.
     pub(crate) fn saturated(self) -> Quantity {
         Quantity::new(self.0.to_i128().unwrap_or(if self.0 < MinorUnits::ZERO { i128::MIN } else { i128::MAX }))
     }

@@ -39,7 +39,7 @@ pub use unproved::{ProverRemoval, UnprovedVerdict};
 pub struct AuditOptions {
     /// The nodes whose signatures make a head trustworthy.
     pub nodes: TrustedNodes,
-    /// The provers whose attestations count.
+    /// The provers whose attestations the audit trusts.
     pub provers: Vec<Party>,
     /// The number of trusted provers that must attest each batch.
     pub required: usize,
@@ -56,7 +56,7 @@ pub struct Audit {
     pub batches: u64,
     /// The number of transactions in the replayed batches.
     pub transactions: u64,
-    /// Whether enough trusted nodes signed a head that contains the end of the replay.
+    /// Whether enough trusted nodes signed a head that covers all replayed batches.
     pub signed: bool,
     /// The number of validly signed attestations from trusted provers.
     pub attestations: u64,
@@ -78,7 +78,7 @@ pub struct Audit {
     pub problems: Vec<String>,
 }
 
-/// Where an audit begins.
+/// The point in the ledger's history at which an audit starts.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum AuditStart {
@@ -96,27 +96,28 @@ pub enum AuditStart {
 pub struct AuditReport {
     /// The audit's summary counts and list of problems.
     pub audit: Audit,
-    /// The replay at the audit's end.
+    /// The replay state after the last audited batch, from which a later audit can resume.
     pub replay: Replay,
-    /// The head, signed by enough trusted nodes, that contains the end of the replay; `None` unless [`Audit::signed`].
+    /// A head that covers all replayed batches and is signed by enough trusted nodes. It is `None` if [`Audit::signed`]
+    /// is false.
     pub head: Option<SignedHead>,
     /// The number of signatures that the audit verified, which is every signature of the replayed transactions.
     pub signatures: u64,
     /// The number of attested batches for which enough attestations also cover the transactions' signatures.
     pub batches_attested_with_signatures: u64,
-    /// The first instance of false data from each node, where other nodes supplied the correct data. These are not
-    /// listed in the audit's problems.
+    /// The first false response from each faulty node. These are not listed in the audit's problems, because other
+    /// nodes supplied the correct data.
     pub lies: Vec<NodeLie>,
-    /// The REFUTED and INCONCLUSIVE verdicts that no longer count: the audit replayed their batches, enough trusted provers
-    /// proved those, and the key that signed the verdict was removed. That key need not be trusted.
+    /// The REFUTED and INCONCLUSIVE verdicts that no longer apply. For each verdict, the prover (trusted or not) has
+    /// been removed, the audit has replayed the batches, and enough trusted provers have proved them.
     pub superseded: Vec<UnprovedVerdict>,
-    /// The REFUTED and INCONCLUSIVE verdicts that are neither superseded nor among the audit's problems, because their prover
-    /// is not trusted or their batches were not replayed.
+    /// The REFUTED and INCONCLUSIVE verdicts that the audit could not evaluate, because their prover is not trusted or
+    /// their batches were not replayed. They count neither as superseded nor as problems.
     pub unresolved: Vec<UnprovedVerdict>,
-    /// The number of replayed transactions whose signers included a head that the replay found earlier in the log. The
-    /// clients' signatures, rather than a node's claim, prove that these transactions were sequenced after that head.
+    /// The number of replayed transactions in which the client signed a ledger head that the replay confirmed. Such a
+    /// signature proves, without relying on any node, that the transaction was sequenced after that head.
     pub client_ordered_transactions: u64,
-    /// The batches that [`Audit::missing_batches`] counts.
+    /// The batches in the audited range that have too few attestations.
     #[doc(hidden)]
     pub unattested: ledger::coverage::BatchSet,
     /// The replayed batches that changed the configuration.
@@ -166,7 +167,7 @@ pub enum AuditFault {
     },
 }
 
-/// Provers whose keys were removed, each with the batch that removed it, according to the replayed batches.
+/// Tracks the provers that the replayed batches removed, and the batch in which each was removed.
 ///
 /// From the batch that removes a prover, nodes discard everything that its key signs. An attestation of a later batch
 /// by that key was therefore never on the ledger, and may be forged by the key's current holder. Its attestations of
@@ -204,20 +205,20 @@ impl DismissedProvers {
     }
 }
 
-/// A batch that was replayed.
+/// The result of replaying one batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Replayed {
     /// The hash of the batch's evidence, as it appears in attestations.
     pub evidence: Hash,
-    /// The frontier before the batch.
+    /// The frontier (log position, Merkle root and UTXO set digest) before the batch was replayed.
     pub before: Frontier,
-    /// The frontier after the batch.
+    /// The frontier (log position, Merkle root and UTXO set digest) after the batch was replayed.
     pub after: Frontier,
     /// The number of transactions in the batch.
     pub transactions: u64,
 }
 
-/// Replays the record of the batch that follows the replay's frontier, and verifies its signatures.
+/// Replays the next batch after the replay's frontier, and verifies the batch's signatures.
 ///
 /// # Errors
 /// If the record is not the result of a serial execution, or has an invalid signature.
@@ -236,8 +237,8 @@ enum RollbackMode {
     OnFault,
 }
 
-/// Replays a batch whose signatures have been screened. Returns the result, and the number of transactions whose signed
-/// head the replay confirmed.
+/// Replays a batch whose signatures have already been checked. Also returns the number of transactions that include a
+/// client-signed head which matches the log.
 fn replay_screened(
     record: &BatchRecord,
     screened: Result<PrecheckedBatch, TestimonyFault>,
@@ -313,10 +314,11 @@ fn invalid_range(batches: std::ops::RangeInclusive<u64>, first_replayed: u64, ne
 
 impl Client {
     /// Replays the ledger and verifies the attestations of a range of batches. Returns the report and the final replay
-    /// state. Starts at the first batch, or after the last batch that `start` has replayed. A replay without the full
-    /// history takes missing state from each batch's evidence. Attestations of trusted provers confirm that evidence;
-    /// without them, it is accepted unverified. Calls `on_batch` with every accepted record and the number of the
-    /// audit's last batch.
+    /// state. The audit starts at the first batch, or after the last batch that `start` has replayed. `on_batch` is
+    /// called with every accepted record and the number of the audit's last batch.
+    ///
+    /// A replay without the full history takes the missing state from each batch's evidence. Attestations of trusted
+    /// provers confirm that evidence; without them, the evidence is accepted unverified.
     ///
     /// # Errors
     /// If no node provides the required data, or a batch is refuted. Problems with attestations and signatures are
@@ -331,9 +333,9 @@ impl Client {
         Ok((report.audit, report.replay))
     }
 
-    /// Continues an audit that ended with the replay `start`, at a cost that does not grow with the history. Unlike
-    /// [`Self::audit`], this method does not check the attestations that precede the first attestation of the last
-    /// batch of `start`. If there are no new batches, it checks that the ledger still ends where `start` does.
+    /// Resumes an earlier audit from its final replay state, `start`, at a cost that does not grow with the history.
+    /// Unlike [`Self::audit`], this skips older attestations and begins with the first that covers the last replayed
+    /// batch. If there are no new batches, it checks that the ledger still ends at `start`.
     ///
     /// # Errors
     /// Fails for the same reasons as [`Self::audit`].
@@ -371,7 +373,7 @@ impl Client {
         mut on_batch: impl FnMut(&BatchRecord, u64),
     ) -> Result<AuditReport, AuditFault> {
         let head = self.audited_head(trust, options).await?;
-        // the number of the first attestation that a resumed audit reads
+        // Choose the initial replay state and, for a resumed audit, the number of the first attestation to read.
         let (mut replay, resumed_at) = match start {
             AuditStart::Genesis => (Replay::genesis(head.cluster, head.group, self.nonce()), None),
             AuditStart::Copy(replay) => (replay, None),
@@ -455,7 +457,7 @@ impl Client {
         let votes = |signed: &&SignedHead| heads.iter().filter(|other| other.head.group == signed.head.group).count();
         let group = heads.iter().max_by_key(votes).map(|signed| signed.head.group);
         heads.retain(|signed| Some(signed.head.group) == group);
-        // if the range has an explicit end, any node's head that covers the range is enough
+        // Use the first node's head if the audit has an explicit last batch and that head covers it.
         let is_covered = |last: u64| (options.first_batch..=first.head.batch).contains(&last);
         if options.last_batch.is_some_and(is_covered) && heads.contains(&first) {
             return Ok(first.head);
@@ -476,7 +478,7 @@ impl Client {
         F: Future<Output = Result<T, Problem>>,
     {
         let first = request().await;
-        // a call that fails with `Retry::Elsewhere` has already tried the other nodes
+        // Stop after an error with `Retry::Elsewhere`, because that call has already tried the other nodes.
         let is_final = |problem: &Problem| problem.retry() == Retry::Elsewhere;
         if first.as_ref().map_or_else(is_final, &is_acceptable) {
             return first;
@@ -501,7 +503,8 @@ impl Client {
         end: &Frontier,
         problems: &mut Vec<String>,
     ) -> Result<Option<SignedHead>, Problem> {
-        // signatures are collected shortly after a head is created, so this head may not have enough yet
+        // Try the latest head first, and poll if it has too few signatures, because nodes collect them shortly after
+        // creating a head.
         let signed = match known_head {
             Some(known_head) => known_head.clone(),
             None => self.try_each_node(|| self.head(Consistency::Local), |_| true).await?,
@@ -511,7 +514,8 @@ impl Client {
         } else {
             self.poll_signed_head(options, end.batch).await?
         };
-        // an older head proves nothing about later batches, even if its content matches
+        // Refuse a head that is older than the last replayed batch. It proves nothing about later batches, even if its
+        // content matches.
         if signed.head.batch < end.batch || !options.nodes.signed(&signed) {
             problems.push(format!("no head of batch {} or later is signed by enough trusted nodes", end.batch));
             return Ok(None);
@@ -541,7 +545,8 @@ impl Client {
         Ok(proved.is_ok().then_some(signed))
     }
 
-    /// Polls for a head of this batch or a later one that has enough signatures.
+    /// Polls the nodes for a head at or after `batch` that enough trusted nodes have signed. Returns the last response
+    /// if none is found.
     async fn poll_signed_head(&self, options: &AuditOptions, batch: u64) -> Result<SignedHead, Problem> {
         let mut last = Err(Problem::new(ProblemKind::Timeout, "no signed head"));
         for _ in 0..20 {

@@ -1,5 +1,5 @@
-//! Head tracking: checks that the ledger a client sees today continues the one it saw before. A fork or a rollback leaves
-//! two signed heads that no proof connects, and anyone can verify that.
+//! Tracks signed heads, to check that the ledger's current history extends the history that a client saw earlier. After
+//! a fork or a rollback, no consistency proof connects the old and the new head, and anyone can verify this.
 
 use seams::compiled_once;
 use std::fmt;
@@ -19,7 +19,7 @@ use crate::connection::client::Client;
 /// The nodes whose signatures make a head trustworthy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TrustedNodes {
-    /// The ledger that signed heads have to name.
+    /// The id of the trusted ledger. Heads of any other ledger are refused.
     pub cluster: ClusterId,
     /// The public keys of the nodes.
     pub keys: Vec<Party>,
@@ -43,7 +43,8 @@ impl TrustedNodes {
     }
 }
 
-/// One line for a file or a setting: the ledger, the required number of signatures, and the keys, separated by spaces.
+/// Formats the trusted nodes as one line for a file or a setting: the ledger id, the required number of signatures and
+/// the keys, separated by spaces.
 impl fmt::Display for TrustedNodes {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{} {}", self.cluster, self.required)?;
@@ -106,13 +107,14 @@ pub struct HeadTracker {
 }
 
 impl HeadTracker {
-    /// A tracker that has not seen any head.
+    /// Creates a tracker that has not yet seen any head.
     #[must_use]
     pub const fn new(trusted: TrustedNodes) -> Self {
         Self { trusted, newest: None }
     }
 
-    /// Continues from the file that [`Self::save`] wrote, if it exists.
+    /// Creates a tracker from the head that [`Self::save`] wrote to `path`. If the file does not exist, the tracker
+    /// starts without a head.
     ///
     /// # Errors
     /// If the file cannot be read or does not hold a head.
@@ -135,18 +137,20 @@ impl HeadTracker {
         }
     }
 
-    /// The newest head verified so far. Transactions may name it ([`crate::TransactionBuilder::after_head`]).
+    /// Returns the newest head verified so far. Pass it to [`crate::TransactionBuilder::after_head`] to order a
+    /// transaction after this head.
     #[must_use]
     pub fn newest(&self) -> Option<&Head> {
         self.newest.as_ref().map(|signed| &signed.head)
     }
 
-    /// Replaces the trusted nodes, for example when members have changed. New heads still have to continue the old ones.
+    /// Replaces the trusted nodes, for example after a membership change. New heads must still extend the previously
+    /// verified heads.
     pub fn trust(&mut self, trusted: TrustedNodes) {
         self.trusted = trusted;
     }
 
-    /// Fetches the newest head and verifies that it continues the last one.
+    /// Fetches the ledger's newest head, and verifies that it extends the last verified head.
     ///
     /// # Errors
     /// If the new head does not extend the last verified head, or cannot be verified.

@@ -63,11 +63,11 @@ pub struct TransactionProof {
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct ProvedTransaction {
-    /// The transaction.
+    /// The decoded transaction.
     pub transaction: ReceivedTransaction,
     /// How many of the trusted nodes signed the head.
     pub signatures: usize,
-    /// The trusted provers that proved a log with this outcome.
+    /// The trusted provers whose attestations prove the transaction's outcome.
     pub provers: BTreeSet<Party>,
 }
 
@@ -99,21 +99,22 @@ pub enum InvalidProof {
     /// never have been sequenced.
     #[error("the log contains a transaction that fails stateless validation, so a validator is faulty: {0}")]
     BrokenRule(Rejection),
-    /// The proof has no policy statement, signed by enough trusted nodes, that authorises the keys that signed for this
-    /// party.
+    /// The proof does not show that the keys that signed for this party satisfy its signing policy. That requires a
+    /// statement of the policy, signed by enough trusted nodes.
     #[error(
         "the proof does not show that the keys which signed for {} satisfied its signing policy at that time: download it \
          again from a current node, desk or wallet",
         .0.address()
     )]
     Unauthorized(Party),
-    /// A statement of this party's policy has an invalid signature, or none.
+    /// The statement of this party's signing policy is unsigned, or has an invalid node signature.
     #[error("a node's signature of the policy of {} is invalid: download the proof again", .0.address())]
     PolicyStatement(Party),
 }
 
 impl TransactionProof {
-    /// Checks the receipt, the transaction, every signature, and the attestations of these provers. The caller decides how many provers are enough.
+    /// Verifies the receipt, the transaction, every signature, and the attestations of the trusted `provers`. The
+    /// caller must check that the result lists enough provers.
     ///
     /// # Errors
     /// If too few trusted nodes have signed, any signature is invalid, or a trusted prover's attestation is invalid.
@@ -126,7 +127,8 @@ impl TransactionProof {
     /// [`Client::policy_statements`].
     ///
     /// # Errors
-    /// As [`Self::verify`], or if the statements do not show that the transaction's keys satisfied its signers' policies.
+    /// If the statements do not show that the transaction's keys satisfied its signers' policies, or any error of
+    /// [`Self::verify`].
     pub fn verify_with_policies(
         &self,
         nodes: &TrustedNodes,
@@ -246,7 +248,8 @@ impl Client {
         self.collect_proof(transaction, true).await
     }
 
-    /// As [`Self::transaction_proof`], without attestations, which saves a linearizable read.
+    /// Fetches the proof of a transaction without attestations. This takes one linearizable read less than
+    /// [`Self::transaction_proof`].
     ///
     /// # Errors
     /// Fails for the same reasons as [`Self::transaction_proof`].
@@ -279,9 +282,11 @@ impl Client {
         self.without_superseded(TransactionProof { transaction: bytes.to_vec(), receipt, attestations }).await
     }
 
-    /// Removes the unproved attestations of removed provers, provided that another attestation proves the batch. An
-    /// offline verifier cannot replay the batch, so it refuses any proof that includes a trusted key's refutation. The
-    /// verifier still requires its own number of trusted provers among the remaining attestations.
+    /// Drops the REFUTED and INCONCLUSIVE attestations of provers that are no longer configured, provided that another
+    /// attestation proves the batch.
+    ///
+    /// An offline verifier cannot replay the batch, so it would refuse a proof that includes a refutation by a trusted
+    /// key. The remaining attestations must still meet the verifier's required number of trusted provers.
     ///
     /// # Errors
     /// If no node responds in time.

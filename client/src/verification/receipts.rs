@@ -54,7 +54,7 @@ impl ReceiptStore {
         self.directory.join(format!("{transaction}.{EXTENSION}"))
     }
 
-    /// Stores a receipt and syncs it to disk. Replaces an earlier one of the same transaction.
+    /// Stores a receipt, syncs it to disk and returns its path. Replaces any earlier receipt for the same transaction.
     ///
     /// # Errors
     /// If the file cannot be written.
@@ -82,7 +82,7 @@ impl ReceiptStore {
         }
     }
 
-    /// The transactions whose receipts are stored, ascending.
+    /// Returns the ids of the transactions that have a stored receipt, in ascending order.
     ///
     /// # Errors
     /// If the directory cannot be read.

@@ -46,11 +46,12 @@ pub struct Trust {
     applied_changes: Option<AppliedChanges>,
     restores: Vec<ApprovedRestore>,
     newest: SignedHead,
-    /// Heads that were observed offline and are not yet proved consistent with the newest head, in order of
-    /// observation.
+    /// The heads that were seen during offline verification and still need a consistency proof against the newest
+    /// trusted head, in the order in which they were seen.
     uncompared_heads: Vec<SignedHead>,
     conflict: Option<HeadConflict>,
-    /// Conflicts that were resolved by a restore or an explicit acceptance. They are retained as evidence.
+    /// Conflicts between heads that were resolved by a restore or explicitly accepted by the user. They are retained as
+    /// evidence.
     past_conflicts: Vec<HeadConflict>,
 }
 
@@ -59,10 +60,10 @@ pub struct Trust {
 struct AppliedChanges {
     hashes: Vec<Hash>,
     prepared_at: LogTime,
-    /// The epoch that the last change began.
+    /// The epoch that started when the latest governor-signed change took effect.
     epoch: u64,
-    /// The highest epoch that the ledger can reach without another signed change. Each admitted node starts a new epoch
-    /// when it joins.
+    /// The highest epoch that the ledger can reach without another governor-signed change. The limit allows one epoch
+    /// for each node that has been approved to join, because every join starts a new epoch.
     epoch_max: u64,
     incarnation: [u8; 16],
     keep_history_ms: Option<u64>,
@@ -139,8 +140,8 @@ impl Trust {
             if retired.are_trusted_for(head) {
                 return Ok(self.to_trusted_nodes(&retired.nodes));
             }
-            // if the signers are a subset of the current nodes, the fault is too few signatures rather than retired
-            // keys
+            // Report the keys as retired only if some of them are no longer current. Otherwise the real problem is that
+            // the head has too few signatures.
             if !retired.nodes.keys.is_subset(&self.keys.nodes.keys) {
                 too_new.get_or_insert(TrustFault::RetiredKeys { batch: head.batch, last_epoch: retired.last_epoch });
             }
@@ -194,8 +195,8 @@ impl Trust {
     /// Returns the provers that are trusted for a proof with this head and these attestations.
     #[must_use]
     pub fn provers_for(&self, head: &Head, attestations: &[&Attestation]) -> TrustedProvers {
-        // check the head's position as well as its epoch: signers could claim an old epoch to evade the provers
-        // required for a newer head
+        // Choose the provers by the head's log position as well as its epoch. Otherwise the signing nodes could claim
+        // an old epoch to evade the provers that are required for a newer head.
         let keys_at_head =
             self.retired.iter().find(|it| it.are_trusted_for(head)).map_or(&self.keys.provers, |it| &it.provers);
         let mut keys = keys_at_head.keys.clone();
@@ -216,7 +217,7 @@ impl Trust {
         keys.into_iter().collect()
     }
 
-    /// Verifies a receipt offline, and [observes](Self::observe) its head.
+    /// Verifies a receipt offline, and compares its head with the previously seen heads by calling [`Self::observe`].
     ///
     /// # Errors
     /// If the receipt does not prove its outcome, or any error of [`Self::observe`].

@@ -8,10 +8,11 @@
 //! 2. Every human-readable field agrees with the signed data. A file is refused if a field states a fact about the
 //!    settlement that cannot be checked. Other unverifiable fields, such as a desk's names for parties, are listed in
 //!    [`VerifiedFile::unchecked`].
-//! 3. Decimals come from a description that enough trusted nodes signed as the asset's first. Otherwise amounts stay in
-//!    minor units.
+//! 3. An asset's decimal places are taken from its first description, which enough trusted nodes must have signed.
+//!    Otherwise amounts are shown in minor units.
 //!
-//! docs/reference/encoding.md has the rules for a proof. Deliberately absent: the evidence of batches ([`crate::Client::audit`]).
+//! The verification rules for a proof are specified in docs/reference/encoding.md. This module does not replay batches:
+//! use [`crate::Client::audit`] for that.
 
 mod fault;
 mod content;

@@ -121,7 +121,7 @@ fn saving_preserves_concurrent_changes() {
         fs::read_to_string(&path).unwrap(),
         format!("# empty\n\n[parties]\np9 = \"{}\"\n\n[assets]\n", party(9).address())
     );
-    // saving a book that was not loaded from this file replaces the file's entries
+    // Saving an address book that was not loaded from this file must replace the file's entries.
     AddressBook::default().save(&path).unwrap();
     assert_eq!(AddressBook::load(&path).unwrap(), AddressBook::default());
 }

@@ -91,7 +91,7 @@ fn sign_chain(findings: Vec<Findings>, signer: u8) -> Vec<Attestation> {
 enum EvidenceDelivery {
     /// The node sends every batch.
     Complete,
-    /// The node sends this many batches per stream, and then the connection fails.
+    /// The connection fails after the node has sent the given number of batches on a stream.
     BreaksAfter(usize),
     /// The node opens the stream but sends nothing.
     Stalls,
@@ -310,7 +310,7 @@ async fn batches_after_the_newest_signed_head_count_as_unsigned() {
 async fn attestations_that_match_the_replay_are_counted() {
     let records = batch_records(4);
     let proofs = findings_per_batch(&records);
-    // the other prover covers all batches with one attestation
+    // Build a single attestation that covers all four batches, for the second prover.
     let mut run = proofs[3].clone();
     run.statement.first_batch = 1;
     run.statement.before = proofs[0].statement.before;
@@ -383,7 +383,7 @@ async fn a_removed_provers_attestations_count_only_for_batches_before_its_remova
     let before_removal = [sign_chain(proofs[..2].to_vec(), 1), sign_chain(proofs[2..].to_vec(), 2)].concat();
     let result = audit(&[Arc::new(ScriptedNode::new(records.clone(), before_removal))], &[1, 2]).await.unwrap();
     assert_eq!((result.problems, result.attested_batches, result.missing_batches), (Vec::new(), 4, 0));
-    // attestations forged by an attacker who holds the removed key
+    // Forge attestations with the removed prover key, as an attacker who stole it could.
     let forged = sign_chain(proofs, 1);
     let result = audit(&[Arc::new(ScriptedNode::new(records, forged))], &[1, 2]).await.unwrap();
     assert_eq!((result.attested_batches, result.missing_batches), (2, 2));

@@ -1,4 +1,4 @@
-//! Endpoints that freeze, are slow, or lead to another ledger.
+//! Tests how a client handles endpoints that are unresponsive, are slow, or belong to another ledger.
 
 pub(crate) mod host;
 mod frozen;

@@ -72,7 +72,7 @@ async fn an_older_head_is_verified_against_the_newest_without_replacing_it() {
 
 #[tokio::test]
 async fn a_fork_is_found_with_both_signed_heads_as_evidence() {
-    // two ledgers with the same name and node key, but different histories
+    // Simulate a fork with two ledgers that have the same name and node key, but different histories.
     let (fixture, forked) = (ClientFixture::funded().await, ClientFixture::funded().await);
     let mut tracker = HeadTracker::new(fixture.ledger.trusted());
     tracker.advance(&fixture.client).await.unwrap();

@@ -81,11 +81,13 @@ async fn callers_that_become_ready_together_share_one_message() {
             let submitter = submitter.clone();
             callers.push(async move { submitter.submit(signed).await });
         }
-        // the callers become ready together on the worker thread, as they do when one response completes them all
+        // Spawn the callers from the worker thread, so that they become ready together, as they would after a shared
+        // response.
         let round = tokio::spawn(async { futures::future::join_all(callers.into_iter().map(tokio::spawn)).await });
         assert!(round.await.unwrap().into_iter().all(|outcome| outcome.unwrap().is_committed()));
     }
-    // the runtime's housekeeping may end a yield early
+    // Allow up to three messages per iteration, because Tokio may resume the yielding sender before all callers have
+    // submitted.
     let messages = node.pipeline_messages();
     assert!(messages <= 3 * ROUNDS, "{messages} messages in {ROUNDS} rounds");
 }

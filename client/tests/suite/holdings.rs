@@ -1,4 +1,4 @@
-//! Reads of a party's holdings are exact, and take a bounded number of round trips per page.
+//! Tests that reads of a party's holdings are exact, and take a bounded number of round trips per page.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

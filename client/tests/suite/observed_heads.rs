@@ -28,7 +28,7 @@ struct CountingEndpoint(Arc<Mutex<EndpointState>>);
 struct EndpointState {
     node: Arc<LocalNode>,
     head_requests: usize,
-    /// Replaces the head in responses to `Submit`.
+    /// If set, overrides the encoded ledger head in the endpoint's `Submit` responses.
     reported_head: Option<Bytes>,
 }
 

@@ -168,7 +168,7 @@ async fn the_outcome_of_a_pruned_transaction_stays_unknown() {
         describe_outcome(&outcome)
     );
 
-    // a transaction that expires after the pruned history still gets a definite outcome
+    // A transaction whose expiry time is later than the pruned part of the history still gets a definite outcome.
     let later = fixture.submit_with_unknown_outcome().await;
     fixture.ledger.clock().advance(Duration::from_secs(120));
     assert_eq!(describe_outcome(&fixture.client.resolve(&later).await), "Expired");

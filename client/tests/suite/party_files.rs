@@ -1,4 +1,4 @@
-//! Party files and the files of policy keys.
+//! Tests of key files and of party files, which list the keys that sign for a party.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};

@@ -1,4 +1,4 @@
-//! Key rotation, quorums and recovery.
+//! Tests of signing policies: key rotation, quorums and key recovery.
 
 mod accounts;
 

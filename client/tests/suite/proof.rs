@@ -12,8 +12,8 @@ fn prover_key() -> SigningKey {
     SigningKey::from_seed([9; 32])
 }
 
-/// Commits three issues in separate batches. Returns the initial head and the head after each batch, and the proof of
-/// the second issue as of its batch.
+/// Commits three issuances in separate batches. Returns all four heads, starting with the initial head, and a proof of
+/// the second issuance against the head of its batch.
 async fn commit_three_issues(client: &Client, units: i128) -> (Vec<Head>, TransactionProof) {
     let bank = Account::open(client, key(1)).await.unwrap();
     let (mut heads, mut proofs) = (vec![client.position(Consistency::Local).await.unwrap()], Vec::new());

@@ -1,4 +1,5 @@
-//! An application is never misled about whether it has paid, and can pay whenever it has the funds.
+//! Tests that the client never misreports whether a payment was made, and that a party with sufficient funds can always
+//! pay.
 
 mod repeats;
 mod unknown;
@@ -60,7 +61,7 @@ impl ClientFixture {
         self.wait_until_visible(&self.alice, &self.client.submit(&signed).await).await;
     }
 
-    /// The sum of an account's positions, according to the ledger.
+    /// Reads the account's positions of `asset` from the ledger, and returns their sum.
     async fn ledger_balance(&self, account: &Account, asset: &str) -> i128 {
         let holdings = self.client.all_holdings(&account.party()).await.unwrap();
         let positions = holdings.iter().filter(|output| matches!(output.contract, Contract::Position(_)));

@@ -1,4 +1,4 @@
-//! Strategies against an in-process ledger, on simulated time.
+//! Tests of the settlement strategies against an in-process ledger, using simulated time.
 
 pub(crate) mod fixture;
 mod rates;

@@ -51,7 +51,7 @@ impl ClientFixture {
         self.wait_until_visible(account, &outcome).await;
     }
 
-    /// Waits until an account's wallet shows a committed outcome.
+    /// Waits until the account's wallet has applied the batch of `outcome`. Panics if the transaction did not commit.
     pub(crate) async fn wait_until_visible(&self, account: &Account, outcome: &Outcome) {
         let Outcome::Committed { batch, .. } = outcome else { panic!("not committed: {outcome:?}") };
         account.wallet().wait_until_batch(&self.client, *batch).await.unwrap();
@@ -65,7 +65,7 @@ impl ClientFixture {
         account.wallet().balance(&account.party(), &self.asset(asset)).free.minor_units()
     }
 
-    /// Terms in which Alice pays USD for Bob's EUR.
+    /// Returns terms in which Alice pays USD for Bob's EUR.
     pub(crate) fn swap_terms(&self, usd: i128, eur: i128) -> Terms {
         let (alice, bob) = (self.alice.party(), self.bob.party());
         let leg = |payer: Party, receiver: Party, asset: &str, units: i128| Leg {
@@ -82,7 +82,7 @@ impl ClientFixture {
     }
 }
 
-/// The name of the rejection, or a description of any other outcome.
+/// Formats an outcome for assertions. A rejection is formatted as its error name alone.
 pub(crate) fn describe_outcome(outcome: &Outcome) -> String {
     match outcome {
         Outcome::Committed { .. } => "committed".to_owned(),

@@ -1,4 +1,4 @@
-//! The in-memory ledger responds to pruning, restores and delays as real nodes do.
+//! Tests that the in-memory ledger behaves like real nodes under pruning, restores and delays.
 
 use std::panic::{RefUnwindSafe, UnwindSafe};
 

@@ -126,7 +126,8 @@ async fn one_transaction_carries_many_settlements_out_of_one_position() {
     let prepared = transaction.prepare().unwrap();
     let mut paid: Vec<_> = prepared.outputs().iter().map(|output| output.contract.value().unwrap()).collect();
     paid.sort_unstable_by_key(|(_, quantity)| *quantity);
-    // The twenty payments to Alice are combined into one position, as are the twenty to Bob. The third is Bob's change.
+    // Expect three positions: the sum of the twenty payments to Bob, the sum of the twenty payments to Alice, and Bob's
+    // change.
     assert_eq!(paid, [(fixture.asset("USD"), quantity(200)), (eur, quantity(210)), (eur, quantity(290))]);
     let signed = prepared.sign(&key(3)).unwrap().finish().unwrap();
     let outcome = fixture.client.submit(&signed).await;
@@ -367,7 +368,8 @@ async fn a_broken_rule_is_found_without_a_round_trip() {
 async fn an_account_rebuilds_when_another_process_spent_its_input() {
     let fixture = ClientFixture::funded().await;
     fixture.fund(&fixture.alice, "USD", 900).await;
-    // a wallet that has stopped following the ledger still chooses the position of 900
+    // Open a wallet and disconnect it, so that it still selects the 900 USD position after that position has been
+    // spent.
     let disconnected_node = fixture.ledger.node();
     let source = fixture.ledger.client_builder().node(disconnected_node.clone()).connect().unwrap();
     let wallet = Wallet::open(&source, &[fixture.alice.party()], WalletOptions::default()).await.unwrap();

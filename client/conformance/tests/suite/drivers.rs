@@ -1,4 +1,5 @@
-//! Starts the driver of each language, and reuses the processes between scenarios.
+//! Starts the conformance drivers (processes that execute SDK calls in one language), and reuses them between
+//! scenarios.
 
 use std::path::Path;
 use std::process::Command;
@@ -35,7 +36,8 @@ impl Language {
     }
 }
 
-/// Idle drivers. Starting an interpreter takes longer than most scenarios.
+/// A pool of idle SDK driver processes. They are reused because starting a Python interpreter takes longer than most
+/// scenarios.
 #[derive(Default)]
 pub(crate) struct DriverPool(Mutex<Vec<(Language, DriverProcess)>>);
 

@@ -1,4 +1,5 @@
-//! Runs the files in `scenarios` and the proof vectors against every driver. README.md describes the format.
+//! Runs the conformance scenarios in `scenarios/` and the proof test vectors against the SDK of each language.
+//! README.md describes the scenario format.
 
 mod scenario;
 mod observation;
@@ -17,7 +18,8 @@ use drivers::Language::{self, Asyncio, Python, Rust};
 /// The number of scenarios that run concurrently. Many scenarios spend their time waiting for a timeout.
 const CONCURRENT_SCENARIOS: usize = 4;
 
-/// Runs the scenarios with each pair of languages as the drivers A and B.
+/// Runs the scenarios once per pair of languages. A pair selects the SDKs of a scenario's two client processes, A and
+/// B.
 async fn run_scenarios(pairs: &[[Language; 2]]) -> Result<()> {
     let filter = std::env::var("SCENARIO").unwrap_or_default();
     let mut scenarios = scenario::load()?;

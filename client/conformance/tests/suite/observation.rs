@@ -1,4 +1,4 @@
-//! Converts responses to the notation of scenario files, and selects parts of them.
+//! Converts SDK responses to the short notation used in scenario files, and extracts values from them by path.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +36,8 @@ impl Notation {
             Value::String(text) => self.name(&text).unwrap_or(text).into(),
             Value::Array(items) => {
                 let mut items = items.into_iter().map(|item| self.rewrite(item)).collect::<Result<Vec<_>>>()?;
-                // transfers, references and balances have become strings, and their order is not specified
+                // Sort transfers, references and balances by their string form, because the SDK does not specify their
+                // order.
                 items.sort_by(|one, other| short_form(one).cmp(&short_form(other)));
                 items.into()
             }

@@ -17,9 +17,10 @@ use crate::venue::{LEDGER_NAME, LedgerFixture, asset, key};
 
 /// The time limit of a scenario step. It exceeds the SDK's default timeout, so that only a call that hangs reaches it.
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long `events` waits by default. It returns as soon as it has reached its limit.
+/// The default timeout of a scenario's `events` call, in milliseconds. The call returns earlier once it has received
+/// the requested number of events.
 const EVENTS_WAIT_MS: u64 = 40_000;
-/// The fields that `same=` compares.
+/// The settlement fields that a scenario's `same=` expectation compares between two results.
 const SETTLEMENT_FIELDS: [&str; 8] =
     ["kind", "time_ms", "state", "transaction", "batch", "terms", "transfers", "references"];
 
@@ -36,7 +37,7 @@ struct Run {
     variables: BTreeMap<String, Value>,
 }
 
-/// A driver that is connected to this scenario's ledger.
+/// An SDK driver process that is connected to the scenario's ledger, and the accounts that it has opened.
 struct Session {
     driver: DriverProcess,
     accounts: BTreeSet<String>,
@@ -146,7 +147,7 @@ impl Run {
         Ok(request)
     }
 
-    /// Replaces `$variable` or `$variable.path` at the end of a word.
+    /// Expands a trailing `$variable` or `$variable.path` in a word of a scenario step.
     fn substitute(&self, word: &str) -> Result<String> {
         let Some((prefix, variable)) = word.split_once('$') else { return Ok(word.to_owned()) };
         let (name, path) = variable.split_once('.').unwrap_or((variable, "value"));

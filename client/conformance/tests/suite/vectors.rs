@@ -1,4 +1,4 @@
-//! Verifies the files of docs/proof-vectors through each driver.
+//! Verifies the proof test vectors in docs/proof-vectors with the SDK of each language.
 
 use std::path::Path;
 

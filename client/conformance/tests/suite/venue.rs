@@ -1,4 +1,4 @@
-//! The ledger of one scenario, and the `ledger` and `node` steps that manipulate it.
+//! An in-process ledger for one conformance scenario. It executes the scenario's `ledger` and `node` steps.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use tokio::time::{Instant, interval};
 
 pub(crate) const LEDGER_NAME: &str = "conformance";
 pub(crate) const PARTIES: [&str; 4] = ["bank", "alice", "bob", "carol"];
-/// The assets that the bank has described when a scenario starts, with their decimals.
+/// The symbols and decimal places of the assets that the bank defines before each scenario.
 const ASSETS: [(&str, u8); 2] = [("USD", 2), ("BOND", 0)];
 const CLOCK_TICK: Duration = Duration::from_millis(20);
 
@@ -28,7 +28,7 @@ pub(crate) fn key(name: &str) -> Result<Key> {
     Ok(Key::from_seed([seed; 32]))
 }
 
-/// Reads `SYMBOL@issuer`, or `SYMBOL` for an asset of the bank.
+/// Parses an asset written as `SYMBOL@issuer`. If the issuer is omitted, it is the bank.
 pub(crate) fn asset(text: &str) -> Result<AssetType> {
     let (symbol, issuer) = text.split_once('@').unwrap_or((text, "bank"));
     Ok(AssetType { issuer: key(issuer)?.party(), symbol: symbol.parse()? })
@@ -61,7 +61,8 @@ impl LedgerFixture {
         ledger.set_incarnation([1; 16]);
         let (node, listener) = (ledger.node(), TcpListener::bind("127.0.0.1:0").await?);
         let address = listener.local_addr()?;
-        // keeps the port until the test ends, so that a late retry cannot reach another test's server
+        // Detach the server task, so that it holds its port until the test ends and a late retry cannot reach another
+        // test's server.
         tokio::spawn(serve_grpc(Arc::clone(&node), listener));
         let fixture =
             Self { _clock: follow_system_clock(&ledger), client: ledger.client(), ledger, node, address, backup: None };
@@ -121,7 +122,7 @@ impl LedgerFixture {
                 return self.propose(from, &self.find_terms(terms.parse()?).await?).await;
             }
             ["prune", part @ ("batches" | "references")] => {
-                // pruning spares the newest batch
+                // Commit a filler batch first, because the newest batch is never pruned.
                 self.issue_outputs("bank", "1 FILLER", 1).await?;
                 if part == "batches" { self.ledger.prune_batches() } else { self.ledger.prune_history() }
             }
@@ -142,7 +143,7 @@ impl LedgerFixture {
         Ok(LogTime::from_unix_millis(if offset.starts_with('-') { now - millis } else { now + millis }))
     }
 
-    /// Issues equal outputs without a reference.
+    /// Issues `output_count` outputs of the same amount to a party, in one transaction without a reference.
     async fn issue_outputs(&self, to: &str, text: &str, outputs: usize) -> Result<()> {
         let (to, (asset, quantity)) = (key(to)?.party(), amount(text)?);
         let mut transaction = self.client.begin().await?;
@@ -152,7 +153,8 @@ impl LedgerFixture {
         self.commit(vec![transaction.prepare()?]).await
     }
 
-    /// Commits one batch. Each transaction is a comma-separated list of references, and issues the amount once for each.
+    /// Commits several transactions in one batch. Each element of `transactions` is a comma-separated list of
+    /// references, and the amount is issued once per reference.
     async fn commit_batch(&self, to: &str, text: &str, transactions: &[&str]) -> Result<()> {
         let (to, (asset, quantity)) = (key(to)?.party(), amount(text)?);
         let mut members = Vec::new();
@@ -184,7 +186,8 @@ impl LedgerFixture {
         bail!("the terms were never proposed")
     }
 
-    /// Locks funds for an hour without a reference, as an application on the low-level API can. Returns the terms' id.
+    /// Proposes `terms` without a reference, as the low-level API allows, and returns their id. The proposal locks the
+    /// funds for an hour.
     async fn propose(&self, from: &str, terms: &Terms) -> Result<Value> {
         let account = Account::open(&self.client, key(from)?).await?;
         let (outcome, _) = account.propose(terms, self.time("+1h")?).await?;

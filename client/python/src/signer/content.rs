@@ -11,7 +11,8 @@ use pyo3::prelude::*;
 use super::decoded;
 use crate::failure::{Failure, Fallible};
 
-/// The content to sign. Requests are sent between machines, so a new format needs a new variant.
+/// The content of a signing request. Requests are sent between machines, so add a new variant instead of changing the
+/// encoding of an existing variant.
 #[derive(BorshSerialize, BorshDeserialize)]
 pub(crate) enum Content {
     Transaction(Party, Option<PolicyId>, Box<Body>),
@@ -53,7 +54,8 @@ pub(crate) fn decode_request(py: Python<'_>, bytes: &[u8]) -> Fallible<([u8; 48]
                 (change.message(), canonical_bytes(&change), decoded::change(&change), change.party, change.previous)
             }
         };
-        // A founding key's signature of a transaction covers neither the party nor the policy id.
+        // Add the party and policy id to the JSON only if the party has a signing policy, because a founding key's
+        // transaction signature covers neither.
         if let Some(policy) = policy {
             (json["party"], json["policy_id"]) = (party.to_string().into(), policy.to_string().into());
         }

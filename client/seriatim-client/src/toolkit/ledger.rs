@@ -29,7 +29,7 @@ pub mod batch {
     pub use ledger::batch::{BatchFault, BatchRecord, BatchUpdate, ClosedTerms};
 }
 
-/// Submissions that share one log entry.
+/// Bundles: sets of submissions that are replicated as one Raft log entry.
 pub mod bundle {
     pub use ledger::bundle::{
         BundleBuilder, BundleFault, BundleLayout, BundleParts, Submission, is_packed, pack, unpack, unpacked_bytes,
@@ -51,7 +51,7 @@ pub mod commitments {
     pub use ledger::commitments::Commitments;
 }
 
-/// The contents of outputs.
+/// The kinds of transaction output: positions, allocations and grants.
 pub mod contract {
     pub use ledger::contract::{Allocation, Contract, Grant, Position};
 }
@@ -61,7 +61,7 @@ pub mod dependency {
     pub use ledger::dependency::{Conflict, ConflictKind, Dependencies};
 }
 
-/// Asset descriptions that nodes have signed.
+/// Asset descriptions (names and decimals) signed by nodes.
 pub mod description {
     pub use ledger::description::{FirstDescription, SignedDescription, assets_of};
 }
@@ -119,7 +119,7 @@ pub mod limits {
     pub use ledger::limits::Limits;
 }
 
-/// Reference retention.
+/// Retention and pruning of settlement references (idempotency keys).
 pub mod memory {
     pub use ledger::reference_retention::{ForgottenReferences, ReferenceMemory, ReferenceStatus};
 }
@@ -132,7 +132,7 @@ pub mod merkle {
     };
 }
 
-/// Settlement references and asset descriptions.
+/// Transaction notes, which carry a settlement reference or an asset's name and decimals.
 pub mod note {
     pub use ledger::note::{
         ASSET_NAME_BYTES_MAX, AssetDescription, AssetName, DECIMALS_MAX, NOTES_MAX, Note, REFERENCE_BYTES_MAX,

@@ -46,12 +46,12 @@ pub mod scratch {
     pub use seams::scratch::ScratchDirectory;
 }
 
-/// CPU time and waiting time by pipeline stage.
+/// Measurement of the CPU time and waiting time of each pipeline stage.
 pub mod stages {
     pub use seams::stages::{Activity, ActivityGuard, Stage, activities, enable};
 }
 
-/// Task groups.
+/// Spawning and grouping of asynchronous tasks.
 pub mod tasks {
     pub use seams::tasks::{TaskGroup, spawn};
 }

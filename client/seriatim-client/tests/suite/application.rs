@@ -1,4 +1,4 @@
-//! An application that depends only on this crate and tokio settles a trade.
+//! Tests that an application can settle trades with only this crate and tokio as dependencies.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use seriatim_client::testkit::LocalLedger;
@@ -27,7 +27,7 @@ async fn one_dependency_is_enough_to_settle() {
     assert!(format!("{held:?}").contains("CASH"));
 }
 
-/// The examples of docs/applications/low-level.md.
+/// Runs the swap examples from docs/applications/low-level.md.
 #[tokio::test]
 async fn a_swap_takes_one_transaction() -> Result<(), Box<dyn std::error::Error>> {
     use seriatim_client::strategy::{JointSwaps, StrategyOptions, SwapOptions, open};
@@ -71,7 +71,8 @@ fn an_application_can_match_on_the_effect_and_retry_advice_of_a_problem() {
     assert!(!matches!(problem.retry(), Retry::Never));
 }
 
-/// Covers what the API compatibility check cannot: hidden paths, and the behaviour of frozen copies of released items.
+/// Tests what the automated API compatibility check cannot see: `#[doc(hidden)]` paths, and the behaviour of items that
+/// are retained only for backward compatibility.
 #[test]
 #[expect(deprecated, reason = "released paths")]
 fn hidden_and_deprecated_paths_still_work() {

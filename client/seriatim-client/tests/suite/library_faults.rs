@@ -1,4 +1,4 @@
-//! Retries and crash recovery, as an application outside the repository writes them.
+//! Tests retries and crash recovery through the public API, as an external application would implement them.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::time::Duration;
@@ -28,7 +28,8 @@ async fn a_payment_is_identified_by_its_reference_and_not_by_its_number() {
     let payment = Leg { payer: alice.party(), receiver: bob, asset: cash, quantity: Quantity::new(100) };
     strategy.pay_as(payment, "P-1".parse().unwrap()).await.unwrap();
     assert_eq!(strategy.pay_as(payment, "P-1".parse().unwrap()).await.unwrap_err().code(), 214);
-    // released programs pass the same number for different payments
+    // Both payments must succeed, because existing applications pass the same number to `Request::pay` for different
+    // payments.
     for _ in 0..2 {
         strategy.settle(Request::pay(alice.party(), bob, cash, payment.quantity, 0)).await.unwrap();
     }

@@ -1,4 +1,4 @@
-//! The code of docs/applications/sdk.md and integration.md.
+//! Tests the code examples in docs/applications/sdk.md and docs/applications/integration.md.
 #![expect(unused_variables, reason = "the examples leave the rest to the reader")]
 
 use seriatim_client::settle::{Ledger, Trade};

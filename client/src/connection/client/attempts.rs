@@ -22,8 +22,8 @@ use super::Client;
 use crate::connection::api::{BatchStream, LedgerApi};
 use crate::connection::endpoint_table::{AttemptFailure, find_ledger_mismatch};
 
-/// The minimum remaining time for retrying a call that has certainly not been executed. With less time, the deadline
-/// would interrupt the attempt and make the outcome unknown.
+/// The minimum time that must remain before the deadline to retry a call that is known not to have executed. With less
+/// time, the deadline could interrupt the retry and turn a definite failure into an unknown outcome.
 const RETRY_TIME_LEFT_MIN: Duration = Duration::from_millis(100);
 /// How long a call waits for unreachable nodes if all reachable nodes serve another ledger. This is long enough for a
 /// node to restart.
@@ -39,9 +39,10 @@ struct FailedAttempts {
     may_have_executed: bool,
     /// The number of attempts that were refused because of their read credentials.
     credential_refusals: u32,
-    /// The parties whose credentials were refused because they are blocked after a restore.
+    /// The parties whose read credentials were refused, because the ledger has blocked those parties after being
+    /// restored from a backup.
     blocked_parties: BTreeSet<Party>,
-    /// The endpoints at which no node of the ledger was reached.
+    /// The latest error for each endpoint that was unreachable or serves another ledger, by endpoint index.
     unreachable: BTreeMap<usize, Problem>,
 }
 
@@ -55,8 +56,8 @@ impl Client {
         result.map(|(_, response)| response).map_err(|(problem, _)| problem)
     }
 
-    /// As [`Self::call`], for a request that changes state. If an attempt may have been executed and no node has given a final
-    /// response since, the problem reports an unknown outcome.
+    /// Makes a state-changing call, with the same retries as [`Self::call`]. The error reports an unknown outcome if an
+    /// attempt may have executed and no node has since given a final response.
     pub(super) async fn write<T, F>(&self, attempt: impl Fn(Arc<dyn LedgerApi>) -> F) -> Result<T, Problem>
     where
         F: Future<Output = Result<T, Problem>>,
@@ -68,7 +69,8 @@ impl Client {
         }
     }
 
-    /// Opens a stream with the client's deadline. Also returns the position of its endpoint.
+    /// Opens a stream within the client's deadline. Also returns the serving endpoint's position in the endpoint
+    /// rotation.
     pub(crate) async fn open_stream<T: Send + 'static, F>(
         &self,
         attempt: impl Fn(Arc<dyn LedgerApi>) -> F,
@@ -89,7 +91,8 @@ impl Client {
             tokio::select! {
                 biased;
                 opened = node.submit_batches() => Ok(opened?),
-                // nothing has been sent yet, so the outcome is certain
+                // Report the timeout as `Unreachable` instead of an unknown outcome, because no submission has been
+                // sent yet.
                 AttemptFailure { problem, responsive_endpoint } = self.attempt_timeout(position, end) => {
                     let problem = Problem::new(ProblemKind::Unreachable, format!("cannot open a stream: {}", problem.message));
                     Err(AttemptFailure { problem, responsive_endpoint })
@@ -101,8 +104,8 @@ impl Client {
         Ok(BatchStream { outgoing, incoming: self.monitor_stream(position, incoming) })
     }
 
-    /// Retries a call until it succeeds, fails permanently or reaches the deadline. Returns the response with the position of its
-    /// endpoint. A failure comes with a flag that says whether any attempt may have been executed.
+    /// Retries a call until it succeeds, fails permanently or reaches the deadline. On success, returns the responding
+    /// endpoint's position and the response. On failure, returns the error and whether any attempt may have executed.
     pub(super) async fn call_with_endpoint<T, F>(
         &self,
         deadline: Instant,
@@ -121,7 +124,7 @@ impl Client {
             blocked_parties: BTreeSet::new(),
             unreachable,
         };
-        // attempts still running on nodes that were abandoned as unresponsive; a late response is still accepted
+        // Continue to poll earlier attempts on unresponsive nodes, so that a late response is still accepted.
         let mut overdue = FuturesUnordered::new();
         loop {
             let position = self.next_endpoint(&failed);
@@ -130,7 +133,7 @@ impl Client {
                 Ok(node) => {
                     let mut running = Box::pin(attempt(node).map(move |response| response.map(|it| (position, it))));
                     let result = loop {
-                        // cancel safe: the attempts are owned outside the `select!`
+                        // All branches are cancel safe, because the attempt futures are owned outside the `select!`.
                         tokio::select! {
                             biased;
                             response = &mut running => break response.map_err(AttemptFailure::from),
@@ -189,7 +192,8 @@ impl Client {
         Box::pin(async move {
             tokio::select! {
                 biased;
-                // both branches are cancel safe
+                // Wait for the attempt's deadline, or for the node to become unresponsive. Both branches are cancel
+                // safe.
                 () = sleep_until(end) => Problem::new(ProblemKind::Timeout, "the node did not respond in time").into(),
                 failure = self.shared.endpoint_table.watch_call(self.table_index(position)) => failure,
             }
@@ -218,32 +222,39 @@ impl Client {
         if blocked_party(&problem)
             .is_some_and(|it| self.shared.credentials.mark_blocked(&it) && failed.blocked_parties.insert(it))
         {
-            // the next attempt omits that credential, unless the call needs it
+            // Retry immediately. The next attempt omits the blocked party's read credential, unless the call requires
+            // it.
             return Ok(Duration::ZERO);
         }
         let refusal = CredentialRefusal::from_problem(&problem)
             .filter(|refusal| self.shared.credentials.record_refusal(*refusal));
         failed.credential_refusals += u32::from(refusal.is_some());
-        // a policy can change again while a credential is being renewed
+        // Allow two extra credential refusals if signing policies are in use, because a policy can change again while a
+        // read credential is being renewed.
         let refusals_max = self.endpoint_count() + if self.shared.policies.is_empty() { 0 } else { 2 };
         match problem.retry() {
-            // the client has just learned that the ledger is private
+            // Retry immediately with read credentials, because the refusal has just revealed that the ledger is
+            // private.
             _ if refusal == Some(CredentialRefusal::Needed) && failed.credential_refusals == 1 => {
                 return Ok(Duration::ZERO);
             }
-            // either the node's clock or the local clock may be wrong
+            // Refresh the ledger time and try another node, because a wrong clock on either side can make a read
+            // credential appear invalid.
             _ if refusal == Some(CredentialRefusal::Invalid) && failed.credential_refusals <= refusals_max => {
                 self.invalidate_cluster_cache();
                 self.fail_over_from(position);
             }
             Retry::Never => return Err(problem),
-            // every endpoint was tried and none supports this call, so waiting would not help
+            // Fail immediately if every endpoint has been tried and the call is unsupported, because retrying would not
+            // help.
             _ if problem.kind == ProblemKind::Unsupported && failed.count >= self.endpoint_count() => {
                 return Err(problem);
             }
-            // this client comes from `Client::each`, so its caller has other nodes to try
+            // Fail at once if the only endpoint is unresponsive. This single-endpoint client comes from `Client::each`,
+            // so its caller has other nodes to try.
             _ if is_silent && self.endpoint_count() == 1 => return Err(problem),
-            // a node may wait hours to join the cluster, while the other nodes can serve the call
+            // Fail over from an uninitialised node, because it may take hours to join the cluster while other nodes can
+            // serve the call.
             Retry::Later if problem.kind == ProblemKind::NotInitialized => self.fail_over_from(position),
             Retry::Later => {}
             Retry::Elsewhere => self.fail_over_from(position),
@@ -263,7 +274,7 @@ impl Client {
         Ok(pause)
     }
 
-    /// Whether a call that has reached no node of the ledger should end before its deadline.
+    /// Returns whether to fail a call before its deadline because none of the ledger's nodes could be reached.
     fn should_fail_early(&self, failed: &FailedAttempts, all_unreachable: &Problem) -> bool {
         let (waited, mismatch) = (failed.started.elapsed(), LedgerMismatch::of(all_unreachable));
         let nodes = &self.shared.endpoint_table.nodes()[self.shared.endpoints.clone()];

@@ -1,5 +1,5 @@
-//! The client's cache of the cluster description. It needs refreshing because an operator can change the limits at any
-//! time.
+//! The client's cache of cluster metadata: the ledger's identity, limits and members. The cache is refreshed regularly,
+//! because an operator can change the limits at any time.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
@@ -16,10 +16,10 @@ use tokio::time::{Instant, timeout};
 use super::{Client, invalid_response};
 use crate::connection::api::LedgerApi;
 
-/// How long a cached cluster description is used unless it is invalidated.
+/// How long cached cluster metadata is used, unless the cache is invalidated earlier.
 const CACHE_TTL: Duration = Duration::from_secs(10);
-/// How long a caller waits for a refresh before it falls back on the cached description. Also the delay before the next
-/// refresh if the node was unresponsive or lagging.
+/// How long a caller waits for fresh cluster metadata before using the cached value. This is also the delay before the
+/// next refresh if the node was unresponsive or lagging.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How far a single node's report may advance the client's time without confirmation by a second node, in milliseconds.
 const UNCONFIRMED_SKEW_MS_MAX: u64 = 5_000;
@@ -33,11 +33,11 @@ pub(super) struct ClusterCache {
 
 #[derive(Debug, Default)]
 struct CacheState {
-    /// The cached cluster description and its expiry time.
+    /// The cached cluster metadata and its expiry time.
     cached: Option<(Arc<Cluster>, Instant)>,
     /// The highest configuration epoch that the client has seen.
     epoch: u64,
-    /// The number of times that the cache was invalidated. `invalidations_handled` is the count as of the last refresh.
+    /// The number of times that the cache has been invalidated.
     invalidations: u64,
     invalidations_handled: u64,
 }
@@ -56,8 +56,8 @@ impl ClusterCache {
         }
     }
 
-    /// Returns the cached description, or `None` if the caller must refresh it. If the entry has expired but was not
-    /// invalidated, only the first caller gets `None`.
+    /// Returns the cached cluster metadata, or `None` if the caller must refresh it. If the entry has merely expired,
+    /// only the first caller gets `None`, and other callers use the stale entry during the refresh.
     fn get_fresh(&self) -> Option<Arc<Cluster>> {
         let mut state = self.lock();
         let is_invalidated = state.invalidations > state.invalidations_handled;
@@ -135,8 +135,8 @@ impl Client {
         Ok(cluster)
     }
 
-    /// Confirms a large reported clock skew with a second node. A follower reports its own clock as log time, and if
-    /// that clock is ahead, offers would lock funds for up to an hour.
+    /// Returns the clock skew to apply, in milliseconds, after confirming a large `reported` skew with a second node.
+    /// Otherwise, one follower with a fast clock could make swap offers lock funds for up to an hour.
     async fn confirmed_skew(&self, reported: u64) -> u64 {
         let skew_of = |client: &Self| client.shared.clock_skew_ms.load(Ordering::Relaxed);
         if !self.shared.confirms_time

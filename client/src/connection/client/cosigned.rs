@@ -1,4 +1,4 @@
-//! The outcome of a transaction that this party has signed, and that another party may sign and submit.
+//! Waits for the outcome of a co-signed transaction, which this party has signed and the counterparty submits.
 
 use std::time::Duration;
 
@@ -40,8 +40,8 @@ impl Client {
         }
     }
 
-    /// Polls until the transaction has an outcome or the deadline passes. The local copy is missing a current
-    /// signature, so it is not submitted: its rejection would say nothing about a fully signed copy.
+    /// Polls for the outcome of a transaction that the counterparty submits, until the deadline. The local copy is not
+    /// submitted, because it is not fully signed, so its rejection would not determine the outcome.
     pub(super) async fn await_other_signer(&self, token: &Unresolved, deadline: Instant) -> Outcome {
         let mut pause = POLL_INTERVAL_MIN;
         loop {
@@ -68,8 +68,8 @@ impl Client {
         }
     }
 
-    /// Submits a transaction that can only be rejected, because log time does not advance on an idle ledger. Returns
-    /// whether log time has then reached `time`.
+    /// Advances log time on an idle ledger by submitting a probe transaction that is always rejected. Returns whether
+    /// log time has reached `time`.
     pub(crate) async fn reach_log_time(&self, time: LogTime, deadline: Instant) -> bool {
         let Ok(context) = self.context().await else { return false };
         let Some(probe) = probe_transaction(Context { valid_until: time, ..context }) else { return false };

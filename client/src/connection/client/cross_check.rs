@@ -1,6 +1,7 @@
-//! Cross-checks batch records against other nodes. Heads cover neither signatures nor the content of a configuration
-//! change, so one node can serve a batch with a corrupt or substituted signature under the correct head. Honest nodes
-//! serve identical bytes.
+//! Cross-checks one node's batch records against other nodes, which serve identical bytes if they are honest.
+//!
+//! Ledger heads do not commit to signatures or to the content of a configuration change. A faulty node can therefore
+//! serve a batch with a corrupt or substituted signature that still matches the correct head.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,13 +23,14 @@ use super::Client;
 use super::proofs::decode_records;
 use crate::connection::api::LedgerApi;
 
-/// How long a witness (a second node) may take to confirm a batch.
+/// How long a second node may take to respond when a batch record is cross-checked against it.
 const WITNESS_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a witness node is skipped after it fails or serves a different record.
+/// How long a node is excluded from cross-checking after it fails or serves a different batch record.
 const WITNESS_PAUSE: Duration = Duration::from_secs(10);
-/// The total waiting time after which a witness node is replaced, so that a slow witness cannot delay the reader.
+/// The maximum total time to wait for one cross-checking node before switching to another, so that a slow node cannot
+/// stall the reader.
 const WITNESS_WAIT_MAX: Duration = Duration::from_secs(5);
-/// How long a node may take to send a disputed batch.
+/// How long each node may take to send its version of a batch record that is in dispute.
 const DISPUTE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Cross-checks the batch records from one node by streaming the same batches from a second node. Endpoints are
@@ -36,7 +38,7 @@ const DISPUTE_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Witnesses {
     client: Client,
     stream: Option<WitnessStream>,
-    /// The endpoint that was asked last.
+    /// The index of the endpoint most recently chosen for cross-checking.
     last_endpoint: usize,
     paused_until: BTreeMap<usize, Instant>,
 }
@@ -71,8 +73,8 @@ pub struct ServedBatch {
 }
 
 impl ServedBatch {
-    /// Describes a defect that makes the record invalid regardless of earlier history: it is malformed or has an
-    /// invalid signature.
+    /// Returns an error message if the batch record is malformed or has an invalid signature. These checks need no
+    /// earlier history.
     #[must_use]
     pub fn fault(&self) -> Option<String> {
         match precheck([&self.record]).pop()? {
@@ -81,8 +83,9 @@ impl ServedBatch {
         }
     }
 
-    /// Whether one node could have caused the record's refutation without contradicting the head. Heads cover neither
-    /// signatures nor keys, so a node can corrupt a signature, drop one, or substitute its own key or a retired one.
+    /// Whether a failed check of this batch record must be confirmed with a second node, because the serving node may
+    /// have tampered with the record. Heads cover neither signatures nor keys, so a node can corrupt, drop or replace
+    /// them without changing the head.
     #[doc(hidden)]
     #[must_use]
     pub fn needs_second_node(&self, refutation: Option<&Counterexample>) -> bool {
@@ -106,12 +109,13 @@ impl Witnesses {
         Self { client: client.clone(), stream: None, last_endpoint: 0, paused_until: BTreeMap::new() }
     }
 
-    /// Stops using an endpoint as a witness for ten seconds.
+    /// Excludes an endpoint from cross-checking for ten seconds.
     pub fn pause(&mut self, endpoint: usize) {
         self.paused_until.insert(endpoint, Instant::now() + WITNESS_PAUSE);
     }
 
-    /// Compares a record of the endpoint `source` with another node's. This is cheap for consecutive batches.
+    /// Compares `record`, which endpoint `source` served, with another node's record of the same batch. Consecutive
+    /// batches reuse one stream, so they are cheap to compare.
     #[compiled_once]
     pub async fn compare(&mut self, source: usize, record: &BatchRecord) -> SecondOpinion {
         let batch = record.head.batch;
@@ -157,8 +161,9 @@ impl Witnesses {
 }
 
 impl Client {
-    /// Fetches the batch of `record`, which endpoint `source` served, from all other nodes. Returns each distinct
-    /// version, the most widely served first; the source's version wins ties. Nodes that do not respond are omitted.
+    /// Fetches every other node's version of a batch record that endpoint `source` served. Returns the distinct
+    /// versions, with the most widely served first; the source's version wins ties. Nodes that do not respond are
+    /// omitted.
     #[compiled_once]
     pub async fn versions_of_batch(&self, source: usize, record: &BatchRecord) -> Vec<ServedBatch> {
         let end = Instant::now() + DISPUTE_TIMEOUT;
@@ -173,7 +178,8 @@ impl Client {
                 None => versions.push(ServedBatch { record, endpoints: vec![endpoint] }),
             }
         }
-        // a single node may have supplied all the fallback endpoints, so they must not outvote the primary endpoints
+        // Do not let fallback endpoints outvote the primary endpoints, because a single node may have supplied all the
+        // fallback addresses.
         let is_primary = |endpoint: &usize| *endpoint < self.shared.primary_count;
         if versions.iter().any(|version| version.endpoints.iter().filter(|it| is_primary(it)).count() > 1) {
             versions.iter_mut().for_each(|version| version.endpoints.retain(|it| is_primary(it) || *it == source));

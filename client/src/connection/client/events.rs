@@ -1,4 +1,4 @@
-//! Reads that need protocol version 5: events, references, descriptions of assets.
+//! Client methods for reading events, settlement references and asset descriptions. They require protocol version 5.
 
 use std::sync::Arc;
 
@@ -26,8 +26,9 @@ const WATCH_EVENTS: EventCall<wire::BatchEvents> = (|node, request| node.watch_e
 const WATCH_CHANGES: EventCall<wire::BatchChanges> = (|node, request| node.watch_changes(request), |batch| &batch.head);
 
 impl Client {
-    /// Streams the events that concern these parties, or all that the client may see. `from_batch` counts from 1; 0 starts with the next
-    /// batch. The stream ends with the first problem: watch again from the batch after the last one received.
+    /// Streams the events that involve `parties`, or all visible events if `parties` is empty. Batches are numbered
+    /// from 1; a `from_batch` of 0 starts at the next batch. The stream ends at the first error: resume from the batch
+    /// after the last one received.
     ///
     /// # Errors
     /// If no node responds in time, or the first batch was pruned.
@@ -55,7 +56,8 @@ impl Client {
         self.watch_events(WATCH_EVENTS, from_batch, parties, true).await
     }
 
-    /// As [`Self::events_with_unattributed`], with the payments and issues that have no reference. Nodes of release 0.4.0 omit those.
+    /// Streams events like [`Self::events_with_unattributed`], and also includes payments and issuances that have no
+    /// reference. Nodes of release 0.4.0 omit these additional events.
     #[doc(hidden)]
     #[compiled_once]
     pub async fn events_with_inferred(
@@ -160,7 +162,8 @@ impl Client {
         Ok(found.inspect(|(_, head)| self.observe_head(position, head)))
     }
 
-    /// Returns the issuer's description of an asset, and whether the asset was used before it was described.
+    /// Returns an asset's description (its name and decimals), and whether the asset was used before the issuer
+    /// published that description.
     ///
     /// # Errors
     /// If no node responds in time, or all nodes run a release without this call ([`ProblemKind::Unsupported`]).
@@ -175,13 +178,15 @@ impl Client {
         self.call(attempt).await
     }
 
-    /// An asset's first description with the nodes' signatures, which are not verified here; `None` if it has none.
+    /// Returns an asset's description (its name and decimals) with the nodes' signatures, or `None` if the asset has no
+    /// description. The signatures are not verified.
     ///
     /// # Errors
     /// If no node responds in time, or all nodes run a release without this call ([`ProblemKind::Unsupported`]).
     #[compiled_once]
     pub async fn signed_description(&self, asset: &AssetType) -> Result<Option<SignedDescription>, Problem> {
-        // a description never changes, so only its absence needs the leader's confirmation
+        // Try a local read first. An asset description never changes, so a linearizable read is needed only to confirm
+        // that there is none.
         match self.signed_description_as_of(asset, Consistency::Local).await? {
             Some(found) => Ok(Some(found)),
             None => self.signed_description_as_of(asset, Consistency::Linearizable).await,
@@ -206,7 +211,8 @@ impl Client {
         self.call(attempt).await
     }
 
-    /// Returns the issuer's description of an asset, or `None` if there is none. A description never changes.
+    /// Returns the name and decimals that the issuer published for an asset, or `None` if it has published none. They
+    /// never change.
     ///
     /// # Errors
     /// If no node responds in time.

@@ -25,7 +25,7 @@ const NEARBY_ROUND_TRIP_MAX: Duration = Duration::from_millis(15);
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FasterEndpoint {
     pub(crate) position: usize,
-    /// Whether switching only saves the hop from a follower to the leader within one region.
+    /// Whether the switch is from a nearby follower to the leader, and so saves only one short network hop.
     pub(crate) is_local_hop: bool,
 }
 
@@ -38,15 +38,16 @@ pub(super) struct BackgroundSearch {
 }
 
 impl Client {
-    /// Whether another endpoint may be faster. Under heavy load, a client stays within its region, which spreads the work over the nodes.
+    /// Whether to search for an endpoint that is faster than `from`. Under heavy load, the client stays with a nearby
+    /// endpoint, which spreads the load across the nodes.
     pub(crate) fn may_find_faster(&self, from: usize, is_light_load: bool) -> bool {
         self.shared.prefers_leader
             && self.endpoint_count() > 1
             && (is_light_load || self.round_trip(from) > NEARBY_ROUND_TRIP_MAX)
     }
 
-    /// Searches for an endpoint that commits faster than `from`. Only that node's view of the leader is trusted,
-    /// because it has just responded; a partitioned former leader still reports itself as leader.
+    /// Searches for an endpoint that commits faster than `from`. The leader's id is taken only from `from`, which has
+    /// just responded, because a partitioned former leader would still report itself as leader.
     pub(crate) async fn find_faster_endpoint(&self, from: usize, is_light_load: bool) -> Option<FasterEndpoint> {
         let (_, current_info) = self.fetch_cluster_info(from).await?;
         if current_info.node == current_info.leader || !self.may_find_faster(from, is_light_load) {
@@ -73,8 +74,8 @@ impl Client {
         (nearest != from).then_some(FasterEndpoint { position: nearest, is_local_hop: false })
     }
 
-    /// Switches to the faster endpoint, if one was found. Called just before a single submission, because switching at
-    /// any other time could hide the last submission from local reads.
+    /// Switches to the faster endpoint, if the background search found one. Call this only just before a submission;
+    /// otherwise, local reads on the new node could miss the previous submission.
     pub(super) fn switch_to_faster_endpoint(&self) {
         let found = self.background_search().pending_switch.take();
         if let Some((from, to)) = found {
@@ -82,7 +83,8 @@ impl Client {
         }
     }
 
-    /// Starts a search for a faster endpoint if one is due. Called after the response to a single submission.
+    /// Starts a background search for a faster endpoint, at most once per `SEARCH_INTERVAL`. Called after each
+    /// non-streamed submission.
     pub(super) fn search_in_background(&self) {
         let (from, mut search) = (self.endpoint(), self.background_search());
         if self.may_find_faster(from, false) && search.started_at.is_none_or(|at| at.elapsed() >= SEARCH_INTERVAL) {
@@ -95,7 +97,8 @@ impl Client {
         }
     }
 
-    /// Sends all further calls to this endpoint, so that local reads see what was submitted there.
+    /// Sends all further calls to the endpoint at `position`, so that local reads see the transactions submitted
+    /// through that endpoint.
     pub(crate) fn use_endpoint(&self, position: usize) {
         self.shared.current_endpoint.store(position, Ordering::Relaxed);
     }

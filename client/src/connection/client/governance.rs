@@ -1,4 +1,4 @@
-//! A ledger's settings, and the changes that its governors sign.
+//! Reads a ledger's settings, and reads and submits the configuration changes that its governors sign.
 
 use ledger::governance::{GovernanceStatus, SignedChange};
 use ledger::identifier::canonical_bytes;
@@ -10,7 +10,7 @@ use seams::saturating;
 use super::{Client, invalid_response};
 
 impl Client {
-    /// The ledger's settings according to one node. Nothing is verified.
+    /// Returns the ledger's settings as reported by one node. The response is not verified.
     ///
     /// # Errors
     /// If no node responds before the client's deadline. Nodes that do not support protocol 8 respond with

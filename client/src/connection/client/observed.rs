@@ -1,4 +1,5 @@
-//! Chooses the head that a client signs into its transactions ([`super::ClientBuilder::sign_observed_head`]).
+//! Chooses the ledger head that a client includes in its signed transactions, to record how much of the log it has seen
+//! ([`super::ClientBuilder::sign_observed_head`]).
 //!
 //! Heads arrive with responses, so a busy client never requests one. They are not verified on arrival, because the ledger rejects a
 //! transaction with a false head. After such a rejection or a lost connection, the client checks its heads against the nodes
@@ -6,7 +7,7 @@
 //!
 //! Invariants:
 //! 1. A chosen head covers every outcome that the client had received when it was requested.
-//! 2. The client discards a head that the ledger does not contain only by returning an error.
+//! 2. The client never silently discards a head that is missing from the ledger: it always returns an error.
 
 mod check;
 
@@ -31,14 +32,14 @@ use super::Client;
 use crate::connection::api::LedgerApi;
 use crate::transaction::outcome::Outcome;
 
-/// The number of recently chosen heads to retain. An older head needs no check, because newer heads have been submitted
-/// since.
+/// The number of recently signed ledger heads that the client retains, so that it can recognise when the ledger rejects
+/// one of them. Older heads need no check, because the client has since submitted newer heads.
 const CHOSEN_HEADS_MAX: usize = 1_024;
 
 #[derive(Debug, Default)]
 pub(super) struct ObservedHeads {
     state: Mutex<HeadState>,
-    /// Held while nodes are queried, so that one query serves all callers.
+    /// A lock held while the nodes are queried for a head, so that concurrent callers share one query.
     query_lock: tokio::sync::Mutex<()>,
 }
 
@@ -53,21 +54,23 @@ struct Observation {
 #[derive(Debug, Default)]
 struct HeadState {
     latest: Option<Observation>,
-    /// The log size that covers every outcome received.
+    /// The smallest log size that includes every transaction whose outcome the client has received.
     acknowledged_size: Sequence,
-    /// The heads that this client recently chose to sign, as opposed to heads that an application or a counterparty put
-    /// into a transaction.
+    /// The ledger heads that this client recently included in its transactions. Heads supplied by the application or a
+    /// counterparty are not listed.
     chosen_heads: VecDeque<Observation>,
-    /// The largest head in a committed transaction. The ledger has verified this head, so a single node cannot have
-    /// forged it.
+    /// The newest ledger head that was included in a committed transaction. The ledger has verified this head, so a
+    /// single node cannot have forged it.
     confirmed_head: Option<SeenHead>,
     /// A head that the client signed and the ledger rejected. Cleared once it has been checked against the nodes.
     rejected_head: Option<Observation>,
-    /// The last head seen before a gap in the observations. Cleared once it has been checked against the nodes.
+    /// A head that must be checked against the nodes before the client signs another head, because a connection failed,
+    /// a conflicting head arrived or the head is too old. Cleared after the check.
     unchecked_head: Option<Observation>,
-    /// The source of a false head, and until when its heads are ignored.
+    /// An endpoint whose reported head was missing from the ledger, and the time until which its heads are ignored.
     distrusted: Option<(usize, Instant)>,
-    /// The number of failed queries and the last failure, for the callers that waited for it.
+    /// The number of times that verifying the observed heads against the nodes has failed. If the number rises while a
+    /// caller waits for a head, the caller returns `last_failure`.
     failures: u64,
     last_failure: Option<Problem>,
 }
@@ -101,7 +104,8 @@ impl HeadState {
         self.rejected_head.is_some() || self.unchecked_head.is_some()
     }
 
-    /// The latest head, if it has at least this size and can be signed without a query.
+    /// Selects the latest observed head for signing, and records the choice. Returns `None` if the head's log size is
+    /// below `size_min`, or if a check against the nodes is pending.
     fn choose(&mut self, size_min: Sequence) -> Option<SeenHead> {
         let latest = self.latest.filter(|latest| latest.head.size >= size_min && !self.needs_check())?;
         if self.chosen_heads.back().is_none_or(|last| last.head != latest.head) {
@@ -115,12 +119,13 @@ impl HeadState {
 }
 
 impl Client {
-    /// The head for a new transaction, or `None` if the client does not sign heads.
+    /// Returns the observed ledger head to include in a new transaction, or `None` if `sign_observed_head` is disabled.
     pub(crate) async fn head_to_sign(&self, limits: &Limits) -> Result<Option<SeenHead>, Problem> {
         let Some(heads) = &self.shared.heads else { return Ok(None) };
         let (size_min, failures) = {
             let mut state = heads.lock();
-            // History is retained for at least the validity limit, and a transaction is valid for up to half of it.
+            // Recheck a head that is so old that it could be pruned before the transaction expires. Nodes retain
+            // history for at least `validity_ms_max`, and a transaction is valid for up to half of that time.
             let age_max = Duration::from_millis(limits.validity_ms_max / 2);
             if state.latest.is_some_and(|latest| latest.observed_at.elapsed() > age_max) {
                 state.require_check();
@@ -151,7 +156,8 @@ impl Client {
                 (state.needs_check(), state.acknowledged_size)
             };
             if std::mem::take(&mut is_first_query) && !needs_check {
-                // The client is new, or its node returns no heads with outcomes. If this read fails, the check queries all nodes.
+                // Request a head explicitly, because the client is new or its node sends no heads with outcomes. If
+                // this read fails, the next iteration queries all nodes.
                 let is_new = acknowledged_size == Sequence::default();
                 let consistency =
                     if is_new { Consistency::Linearizable } else { Consistency::AtLeast(acknowledged_size) };
@@ -164,14 +170,15 @@ impl Client {
         }
     }
 
-    /// Records a head from the endpoint at this position.
+    /// Records a head that the endpoint at `position` reported, as a candidate for signing into transactions.
     pub(super) fn observe_head(&self, position: usize, head: &Head) {
         if let Some(heads) = &self.shared.heads {
             heads.lock().observe(SeenHead { size: head.size, log_root: head.log_root }, self.table_index(position));
         }
     }
 
-    /// Records the head that came with outcomes. If it is missing or malformed, the client requests one when it needs it.
+    /// Records the encoded head from a node's response to a submission. A missing or malformed head is ignored, because
+    /// the client can request a head later.
     pub(crate) fn observe_response_head(&self, position: usize, bytes: &[u8]) {
         if let Some(heads) = &self.shared.heads
             && let Ok(head) = borsh::from_slice(bytes)
@@ -196,8 +203,8 @@ impl Client {
         }
     }
 
-    /// Schedules a check of the latest head after a connection failure. The ledger may be restored while the client is
-    /// disconnected, and a larger head from the new history must not hide the restore.
+    /// Schedules verification of the latest observed head after a connection failure. The ledger may be restored from a
+    /// backup while the client is disconnected, and accepting a newer head unchecked would hide that restore.
     pub(super) fn observe_failure(&self, problem: &Problem) {
         use ProblemKind::{OutcomeUnknown, ShuttingDown, Unreachable};
         if let Some(heads) = &self.shared.heads
@@ -222,7 +229,7 @@ impl Client {
         Ok(response)
     }
 
-    /// Records the encoded head of each message from the endpoint at this position.
+    /// Wraps a stream from the endpoint at `position`, so that the client records the head in each message.
     pub(super) fn observe_stream_heads<T: Send + 'static>(
         &self,
         position: usize,
@@ -242,7 +249,8 @@ impl Client {
     }
 }
 
-/// The head in an encoded transaction. Only the first fields of [`ledger::Body`] are decoded, because this runs for every outcome.
+/// Decodes the head that was signed into a transaction. Only the first fields of [`ledger::Body`] are decoded, because
+/// this function runs for every outcome.
 fn decode_seen_head(mut transaction: &[u8]) -> Option<SeenHead> {
     let (_cluster, _group, _valid_until, _nonce, head) =
         <(ClusterId, u16, LogTime, u64, Option<SeenHead>)>::deserialize(&mut transaction).ok()?;

@@ -1,4 +1,5 @@
-//! Reads and changes signing policies. The client pins the newest policy that it has seen of each party.
+//! Reads and changes signing policies. The client pins the newest policy that it has seen for each party, so that it
+//! can detect a rollback.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, MutexGuard, Weak};
@@ -30,10 +31,10 @@ use crate::transaction::prepared::SignedTransaction;
 const PARTIES_MAX: usize = 256;
 /// The maximum number of policy changes that one call collects. A faulty node could otherwise send an endless list.
 const CHANGES_MAX: usize = 100_000;
-/// How often the policies of open accounts are read, to notice a recovery.
+/// How often the client rereads the signing policies of open accounts, to detect that a key recovery has started.
 const WATCH_INTERVAL: Duration = Duration::from_secs(10);
-/// How often a client that is waiting for a recovery forces a batch to advance log time. This is well within
-/// [`RecoveryClock::GAP_MS_MAX`].
+/// How often a client advances log time while it waits for a key recovery's delay to elapse. The interval is well below
+/// [`RecoveryClock::GAP_MS_MAX`], so all of the time counts towards the delay.
 const RECOVERY_POLL_INTERVAL: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Default)]
@@ -44,10 +45,10 @@ struct KnownPolicies {
     newest: BTreeMap<Party, Arc<PolicyState>>,
     /// The parties that have a [`crate::PolicySigner`].
     followed_parties: BTreeSet<Party>,
-    /// The followed parties that also have an account, each with the last policy revision whose pending recovery was
-    /// logged.
+    /// The parties whose policies are polled for pending key recoveries. Each value is the last policy revision for
+    /// which a warning was logged.
     watched_parties: BTreeMap<Party, u64>,
-    /// The client whose task reads the watched policies.
+    /// The client that the background task uses to poll the policies of `watched_parties`.
     watcher: Weak<ClientInner>,
 }
 
@@ -90,7 +91,8 @@ impl KnownPolicies {
 }
 
 impl Client {
-    /// A party's signing policy. Anyone can read it, also on a private ledger. Nodes before protocol 11 report no policy.
+    /// Returns a party's signing policy. Anyone can read a policy, even on a private ledger. Nodes before protocol 11
+    /// report no policy.
     ///
     /// # Errors
     /// If no node responds in time. [`LedgerMismatch::OtherIncarnation`] if the ledger has lost a change that this client has seen.
@@ -107,11 +109,12 @@ impl Client {
     pub async fn policies(&self, parties: &[Party], consistency: Consistency) -> Result<Vec<PolicyStatus>, Problem> {
         let mut statuses = Vec::with_capacity(parties.len());
         for parties in parties.chunks(PARTIES_MAX) {
-            // capture the pinned policies before the read, because a concurrent read may pin a newer policy
+            // Capture the cached policies for the rollback check before the read, because a concurrent read may cache a
+            // newer policy.
             let pinned: Vec<_> = parties.iter().map(|party| self.known_policy(party)).collect();
             let mut page = self.policy_page(parties, consistency).await?;
             if consistency != Consistency::Linearizable && check_no_policy_rollback(&page, &pinned).is_err() {
-                // the node may only be lagging
+                // Repeat the read linearizably before reporting a rollback, because the node may only be lagging.
                 page = self.policy_page(parties, Consistency::Linearizable).await?;
             }
             check_no_policy_rollback(&page, &pinned)?;
@@ -164,7 +167,8 @@ impl Client {
         Ok(self.policy_records(party).await?.into_iter().map(|record| record.signed).collect())
     }
 
-    /// As [`Self::policy_changes`], with each change's log position and resulting state.
+    /// Returns a party's committed policy changes, oldest first, each with its log position and the resulting policy
+    /// state.
     ///
     /// # Errors
     /// If no node responds in time.
@@ -198,7 +202,8 @@ impl Client {
         }
     }
 
-    /// The nodes' statement of the policy that a party had at a log position, if it had one. The signatures are not verified here.
+    /// Returns a statement, signed by the nodes, of the party's signing policy at log position `sequence`, or `None` if
+    /// the party had no policy. The signatures are not verified.
     ///
     /// # Errors
     /// If no node responds in time, or the log does not reach that position.
@@ -225,8 +230,9 @@ impl Client {
 
     /// Submits a signed policy change. Repeating the call is safe, from any process and at any time.
     ///
-    /// Before a party sets its first policy, upgrade its desks, and the counterparties that co-sign its swaps or verify its proofs.
-    /// If it uses desks, keep its founding key: they derive their marker secret from it, unless a party file holds that secret.
+    /// Before a party sets its first policy, upgrade its desks and the counterparties that co-sign its swaps or verify
+    /// its proofs. If the party uses desks, keep its founding key, unless a party file stores the `marker_secret`
+    /// derived from that key. Desks need this secret to record holds and cancellations on the ledger.
     #[compiled_once]
     pub async fn change_policy(&self, signed: &SignedPolicyChange) -> ChangeOutcome {
         self.relay_policy_change(signed)
@@ -279,7 +285,7 @@ impl Client {
                 Outcome::Refused { problem: Problem { kind: ProblemKind::Unsupported, .. } } => {
                     return Ok(ChangeOutcome::Refused(ChangeRefusal::NotActive));
                 }
-                // `submit` has already retried until the deadline
+                // Return the error, because `submit` has already retried until the deadline.
                 Outcome::Refused { problem } if !needs_rebuild => return Err(problem),
                 Outcome::Rejected { rejection, .. } => Problem::new(ProblemKind::DoubtfulAnswer, rejection.to_string()),
                 Outcome::Refused { problem } | Outcome::Unknown { problem, .. } => problem,
@@ -288,14 +294,16 @@ impl Client {
             if attempts > REBUILDS_MAX || tokio::time::Instant::now() >= deadline {
                 return Err(problem);
             }
-            // also corrects the client's time, in case the transaction had expired
+            // Refetch the cluster information for the retry. This also corrects the client's clock, in case the
+            // transaction had expired.
             self.invalidate_cluster_cache();
         }
         self.policy(party, Consistency::Linearizable).await.map(ChangeOutcome::Applied)
     }
 
-    /// As [`Self::change_policy`], but waits for the delay if the change [completes a recovery](PolicyStatus::complete_recovery),
-    /// which can take days. Meanwhile it makes a batch every ten minutes, so that the delay also elapses on an idle ledger.
+    /// Submits a policy change like [`Self::change_policy`]. If the change [completes a key
+    /// recovery](PolicyStatus::complete_recovery), waits for the recovery delay, which can take days. While waiting,
+    /// the client advances log time every ten minutes, so that the delay also elapses on an idle ledger.
     #[compiled_once]
     pub async fn change_policy_when_due(&self, signed: &SignedPolicyChange) -> ChangeOutcome {
         loop {
@@ -305,8 +313,9 @@ impl Client {
         }
     }
 
-    /// The open proposals that a party has funded, each with only that party's unexpired allocations. They settle without the
-    /// party's signature, so they survive a rotation. After a theft, withdraw those that you do not recognise.
+    /// Returns the open proposals that a party has funded, each with only that party's unexpired allocations. These
+    /// proposals can still settle after a key rotation, because they need no further signature from the party. If a key
+    /// was stolen, withdraw any proposal that you do not recognise.
     ///
     /// # Errors
     /// If no node responds in time.
@@ -329,7 +338,7 @@ impl Client {
         }
     }
 
-    /// The newest policy that the client has seen of a party.
+    /// Returns the newest signing policy that the client has cached for a party.
     #[doc(hidden)]
     #[must_use]
     pub fn known_policy(&self, party: &Party) -> Option<Arc<PolicyState>> {
@@ -349,7 +358,8 @@ impl Client {
         Ok(())
     }
 
-    /// Logs a followed party's pending recoveries for as long as the client exists.
+    /// Starts polling a party's signing policy, and logs a warning for each pending key recovery for as long as the
+    /// client exists. Does nothing unless the party has a [`crate::PolicySigner`].
     pub(super) fn watch_policy(&self, party: Party) {
         let mut known = self.shared.policies.lock();
         if !known.followed_parties.contains(&party) {

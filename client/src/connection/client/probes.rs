@@ -51,7 +51,7 @@ impl Client {
         join_all(probes).await.into_iter().map(|probe| probe.unwrap_or_else(|_elapsed| timed_out())).collect()
     }
 
-    /// The overviews of the nodes that respond within a second.
+    /// Requests a status overview from every node, and returns the responses that arrive within a second.
     #[doc(hidden)]
     #[compiled_once]
     pub async fn node_overviews(&self) -> Vec<wire::NodeOverview> {
@@ -65,9 +65,9 @@ impl Client {
             .collect()
     }
 
-    /// Checks every endpoint, for applications that call nodes directly. Returns, in endpoint order, this client's
-    /// ledger if the node serves it, or the reason why the endpoint is unusable. Waits up to ten seconds for the first
-    /// response, excluding the first lookup of a host name, then one second for the other nodes.
+    /// Checks which endpoints serve this client's ledger, for applications that call nodes directly. Returns one result
+    /// per endpoint, in order: the ledger, or the reason why the endpoint is unusable. Waits up to ten seconds for the
+    /// first response, excluding the first lookup of a host name, then one second for the other nodes.
     ///
     /// # Errors
     /// If the client would have to choose between ledgers, or no endpoint serves its ledger and at least one serves

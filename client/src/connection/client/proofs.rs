@@ -1,4 +1,4 @@
-//! Evidence and attestations, for verifiers and provers.
+//! Client methods with which verifiers and provers read batch records, and read and submit attestations.
 
 use seams::compiled_once;
 use std::collections::BTreeSet;
@@ -66,7 +66,7 @@ impl Client {
         self.write(attempt).await
     }
 
-    /// The attestations about a batch. None of them has been verified.
+    /// Returns the attestations that cover a batch. They are not verified.
     ///
     /// # Errors
     /// If no node responds before the client's deadline, or the batch was pruned.
@@ -114,7 +114,8 @@ impl Client {
         }
     }
 
-    /// One page of attestations from this number on, and the number with which the next page begins (0 if there is none).
+    /// Returns one page of attestations, starting at attestation number `from`. Also returns the number at which the
+    /// next page starts, or 0 after the last page.
     ///
     /// # Errors
     /// If no node responds before the client's deadline.
@@ -129,7 +130,7 @@ impl Client {
         self.call(attempt).await
     }
 
-    /// Which batches are proved and archived. Nodes before release 0.5.0 report nothing.
+    /// Returns which batches have been proved and archived. The result is empty for nodes before release 0.5.0.
     ///
     /// # Errors
     /// If no node responds before the client's deadline.
@@ -144,7 +145,8 @@ impl Client {
         self.call(attempt).await
     }
 
-    /// The roots of those subtrees of the Merkle log that a node retains. None of them has been verified.
+    /// Returns the root hashes of the requested subtrees of the Merkle log, omitting subtrees that the node has pruned.
+    /// The hashes are not verified.
     ///
     /// # Errors
     /// If no node responds before the client's deadline.
@@ -188,7 +190,7 @@ impl Client {
         Ok(stream.map(|message| message.and_then(|message| decode_attestation(&message))).boxed())
     }
 
-    /// How much of the ledger is proved, according to the ledger itself.
+    /// Returns how much of the ledger has been proved, as reported by a node.
     ///
     /// # Errors
     /// If no node responds before the client's deadline.
@@ -203,7 +205,7 @@ impl Client {
     }
 }
 
-/// Decodes the evidence that a node sends from this batch on.
+/// Decodes a node's evidence stream into batch records, and checks that the batches are consecutive from `from_batch`.
 pub(super) fn decode_records(
     evidence: EvidenceStream,
     from_batch: u64,

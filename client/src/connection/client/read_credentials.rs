@@ -28,7 +28,8 @@ use crate::connection::signer::Signer;
 
 /// The validity period of the credentials that the client creates, in milliseconds. They are renewed halfway through.
 const CREDENTIAL_VALIDITY_MS: u64 = 10 * 60 * 1_000;
-/// How long multi-party reads omit the credential of a party that is blocked after a restore.
+/// How long multi-party reads omit a party's credential after a node reports the party as blocked. Parties can be
+/// blocked after the ledger is restored from a backup.
 const BLOCKED_PARTY_PAUSE: Duration = Duration::from_secs(10);
 
 type Messages<T> = BoxStream<'static, Result<T, Problem>>;
@@ -39,7 +40,8 @@ pub(super) struct ReadCredentials {
     is_private: AtomicBool,
     separates_counterparties: AtomicBool,
     conceals_balances: AtomicBool,
-    /// Set after a node has refused a credential, which a policy change may have revoked.
+    /// Whether the signing policies must be reread. Set when a node refuses a read credential, because a policy change
+    /// may have revoked it.
     needs_policy_refresh: AtomicBool,
     parties: Mutex<BTreeMap<Party, CredentialSource>>,
 }
@@ -48,14 +50,14 @@ pub(super) struct ReadCredentials {
 struct CredentialSource {
     signer: Option<Arc<dyn Signer>>,
     credential: Option<ReadCredential>,
-    /// Whether a node may have refused the credential. The credential is retained until it is renewed, so that no
-    /// concurrent call omits the party.
+    /// Whether a node may have refused this read credential. The credential stays in use until it is renewed, so that
+    /// concurrent calls still include the party.
     is_refused: bool,
-    /// The policy under which none of the signer's keys was found to have read access.
+    /// The signing policy that removed read access from all of the signer's keys, if any.
     retired_by: Option<PolicyId>,
-    /// When a node last reported that a restore hold blocks the party.
+    /// When a node last reported that the party is blocked because the ledger was restored from a backup.
     blocked_at: Option<Instant>,
-    /// Held during a renewal, so that one signature serves all calls.
+    /// A lock held while the credential is renewed, so that concurrent calls share one signing request.
     renewal_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -68,11 +70,12 @@ impl CredentialSource {
 /// Selects the parties whose read credentials a call sends.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Readers<'a> {
-    /// All parties that the client reads for.
+    /// All parties for which the client has a signer or a read credential.
     All,
     /// The listed parties, or all parties if the list is empty.
     Named(&'a [Party]),
-    /// This party if the client can read for it; otherwise all parties, because they may be its counterparties.
+    /// Sends this party's credential if the client has one. Otherwise, sends all credentials, because they may belong
+    /// to the party's counterparties.
     OrCounterparties(&'a Party),
 }
 
@@ -89,7 +92,8 @@ impl ReadCredentials {
         self.is_private.store(true, Ordering::Relaxed);
     }
 
-    /// Records that a restore hold blocks the party. Returns whether the client sends credentials for it.
+    /// Records that the party is blocked because the ledger was restored from a backup. Returns whether the client
+    /// sends read credentials for the party.
     pub(super) fn mark_blocked(&self, party: &Party) -> bool {
         self.is_private.load(Ordering::Relaxed)
             && self.lock().get_mut(party).map(|source| source.blocked_at = Some(Instant::now())).is_some()
@@ -120,7 +124,8 @@ impl Client {
             .is_some_and(|state| !keys.is_empty() && !keys.iter().any(|key| state.policy.may_read(&key.public_key())));
         let mut parties = self.shared.credentials.lock();
         let source = parties.entry(party).or_default();
-        // opening an account with a retired key must not break the reads of the party's other accounts
+        // Do not replace a signer with one whose keys are retired, because that would break the reads of the party's
+        // other accounts.
         if !is_retired || source.signer.is_none() {
             (source.signer, source.retired_by) = (Some(signer), None);
         }
@@ -133,15 +138,16 @@ impl Client {
         self.shared.policies.stop_watching(party);
     }
 
-    /// Whether the party's credential was refused because the party is blocked after a restore, and
-    /// [`Self::recheck_block`] has not seen the block end.
+    /// Returns whether a node has reported the party as blocked after a restore from backup. The result stays true
+    /// until [`Self::recheck_block`] finds that the block has been lifted.
     #[doc(hidden)]
     #[must_use]
     pub fn is_known_blocked(&self, party: &Party) -> bool {
         self.shared.credentials.lock().get(party).is_some_and(|source| source.blocked_at.is_some())
     }
 
-    /// Tries the credential of a blocked party again. Returns whether the block has just ended.
+    /// Retries a read for a party that was blocked after a restore. Returns `true` if the party was blocked and the
+    /// read now succeeds.
     #[doc(hidden)]
     #[compiled_once]
     pub async fn recheck_block(&self, party: &Party) -> bool {
@@ -161,7 +167,8 @@ impl Client {
         self.add_read_credential(credential.into())
     }
 
-    /// As [`Self::add_pass`], for a party with or without a policy. A credential of a newer policy replaces one of an older policy.
+    /// Adds an externally signed read credential like [`Self::add_pass`], but also supports parties that have a signing
+    /// policy. A credential signed under a newer policy replaces a credential signed under an older policy.
     ///
     /// # Errors
     /// If the signature is invalid. Only a node can tell whether the key may read for the party.
@@ -259,9 +266,9 @@ impl Client {
             && !injected_bugs::is_injected(injected_bugs::InjectedBug::CounterpartiesMixed)
     }
 
-    /// Makes this client's `shards` strategies pay from positions of exactly the paid amount, whenever they
-    /// [separate counterparties](Self::separates_counterparties). A counterparty then learns nothing about the payer's balance.
-    /// Each payment waits for one more transaction, which splits off its position.
+    /// Hides the payer's balance from counterparties. Whenever this client's `shards` strategies [separate
+    /// counterparties](Self::separates_counterparties), they pay from a position of exactly the amount due. Each
+    /// payment first waits for an extra transaction that creates this position.
     pub fn conceal_balances(&self) {
         self.shared.credentials.conceals_balances.store(true, Ordering::Relaxed);
     }
@@ -283,7 +290,8 @@ impl Client {
     }
 
     fn is_valid(&self, credential: &ReadCredential, at: LogTime) -> bool {
-        // until a node has responded, the ledger's identity is unknown and only the expiry can be checked
+        // Check only the credential's expiry if no node has responded yet, because the ledger's identity is still
+        // unknown.
         let ledger = self.ledger_in_use().and_then(|ledger| Some((ledger.ledger(), ledger.incarnation()?)));
         credential.content.valid_until > at
             && ledger.is_none_or(|ledger| ledger == (credential.content.cluster, credential.content.incarnation))
@@ -302,17 +310,20 @@ impl Client {
             (_, None) => self.shared.credentials.lock().keys().copied().collect(),
         };
         if self.shared.credentials.needs_policy_refresh.load(Ordering::Relaxed) {
-            // The refusal does not say whose credential is revoked. If this read fails, the node refuses the call again.
+            // Reread the policies of all parties, because the node did not say whose credential was revoked. An error
+            // is ignored, because the node then refuses the call again.
             let all: Vec<Party> = self.shared.credentials.lock().keys().copied().collect();
             let _read = self.policies(&all, Consistency::Local).await;
             self.shared.credentials.needs_policy_refresh.store(false, Ordering::Relaxed);
         }
-        // one party's retired keys must not fail the reads of the others
+        // Require every credential only if the read is for specific parties. Otherwise, one party's retired keys would
+        // make the reads of all other parties fail.
         let needs_all = parties.len() == 1 || matches!(readers, Readers::Named([_, ..]));
         if !needs_all {
             let sources = self.shared.credentials.lock();
             let is_open = |party: &Party| sources.get(party).is_some_and(|source| !source.is_paused());
-            // if all parties are blocked, send their credentials anyway, so that the node's refusal gives the reason
+            // Omit the credentials of blocked parties, unless all parties are blocked. In that case, send them so that
+            // the node's refusal states the reason.
             if parties.iter().any(is_open) {
                 parties.retain(is_open);
             }
@@ -327,7 +338,8 @@ impl Client {
         }
         let (sources, now) = (self.shared.credentials.lock(), self.now());
         let credential_to_send = |source: &CredentialSource| {
-            // if the policy has changed since the renewal, the node's refusal triggers another renewal
+            // Send a renewable credential even if a policy change has just revoked it, because the node's refusal
+            // triggers another renewal.
             let is_renewable = source.signer.is_some() && source.retired_by.is_none();
             source.credential.filter(|credential| {
                 self.is_valid(credential, now) && (needs_all || is_renewable || !self.is_revoked(credential))
@@ -387,11 +399,11 @@ impl Client {
             }
             Ok(())
         });
-        // a local key signs at once
+        // Poll once before spawning a task, because an in-memory key signs immediately.
         if let Some(signed) = signing.as_mut().now_or_never() {
             return if is_valid { Ok(()) } else { signed };
         }
-        // sign in a separate task, so that the signature is not lost if this read attempt times out
+        // Sign in a separate task, so that the signature is not lost if this read attempt times out.
         let task = seams::tasks::spawn(signing);
         if is_valid {
             return Ok(());
@@ -399,8 +411,8 @@ impl Client {
         task.await.map_err(|fault| Problem::new(ProblemKind::Unauthenticated, format!("the signer failed: {fault}")))?
     }
 
-    /// Wraps a stream so that, when a node ends it because of its read credentials, `open` reopens it at the batch that
-    /// the node specifies.
+    /// Wraps a stream so that it is reopened if a node closes it because its read credentials are no longer valid. The
+    /// `open` callback resumes at the batch that the node specifies.
     pub(super) fn reopen_on_credential_expiry<T: Send + 'static>(
         &self,
         messages: Messages<T>,

@@ -1,4 +1,4 @@
-//! Reads: transactions, receipts, heads, holdings, updates.
+//! Client methods that read transactions, receipts, heads, holdings and updates.
 
 use seams::compiled_once;
 use std::sync::Arc;
@@ -16,15 +16,15 @@ use super::read_credentials::Readers;
 use super::{Client, invalid_response};
 use crate::connection::api::{LedgerApi, UpdateStream};
 
-/// A node's proof that the log of one size is a prefix of the log of another. It proves nothing until
-/// [`ledger::merkle::verify_consistency`] has checked it against roots that are known from elsewhere.
+/// A node's Merkle proof that an earlier log is a prefix of a later log. Trust the proof only after
+/// [`ledger::merkle::verify_consistency`] has checked it against roots from an independent source.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConsistencyProof {
     /// The proof's hashes, as in RFC 6962, section 2.1.2.
     pub hashes: Vec<Hash>,
-    /// The old root, according to the node.
+    /// The Merkle root of the earlier log, as reported by the node.
     pub old_root: Hash,
-    /// The new root, according to the node.
+    /// The Merkle root of the later log, as reported by the node.
     pub new_root: Hash,
 }
 
@@ -123,7 +123,8 @@ impl Client {
         Ok(signed)
     }
 
-    /// A proof that the log of `new_size` transactions starts with the log of `old_size`.
+    /// Returns a Merkle consistency proof that the log of `old_size` transactions is a prefix of the log of `new_size`
+    /// transactions.
     ///
     /// # Errors
     /// If no node responds in time, or no node has `new_size` transactions.
@@ -175,7 +176,8 @@ impl Client {
         self.call_and_observe_head(attempt, |page| &page.head).await
     }
 
-    /// All unspent outputs of an owner at one point in time during the call, even if they change between pages.
+    /// Returns a consistent snapshot of all of an owner's unspent outputs, even if the outputs change while their pages
+    /// are read.
     ///
     /// # Errors
     /// If no node responds in time.
@@ -239,7 +241,7 @@ impl Client {
         Ok(self.query_terms(terms, consistency).await?.settled_by)
     }
 
-    /// Whether these terms are open, or how they ended.
+    /// Returns whether a proposal with these terms is still open and, if not, how it was closed.
     ///
     /// # Errors
     /// If no node responds in time.
@@ -273,7 +275,7 @@ impl Client {
         self.call_and_observe_head(attempt, |page| &page.head).await
     }
 
-    /// Streams batches as they are applied. The stream ends with the first problem: watch again from the batch after the last
+    /// Streams batches as they are applied. The stream ends at the first error; resume from the batch after the last
     /// one received.
     ///
     /// # Errors
@@ -283,7 +285,8 @@ impl Client {
         self.updates_with_endpoint(watch).await.map(|(_, updates)| updates)
     }
 
-    /// Like [`Self::updates`], but also returns the position of the endpoint that serves the stream.
+    /// Streams batches as they are applied, like [`Self::updates`]. Also returns the serving endpoint's position in the
+    /// endpoint rotation.
     pub(crate) async fn updates_with_endpoint(
         &self,
         watch: &Watch,

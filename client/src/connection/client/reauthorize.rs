@@ -1,9 +1,11 @@
-//! Signs a transaction again after a policy change has retired its signatures.
+//! Signs a transaction again after a signing policy change has invalidated its signatures.
 //!
-//! The body stays the same, so all copies have one id, and at most one commits. Invariants:
-//! 1. Only the signers that the caller names are asked, and only for a body that they have signed before.
-//! 2. Rejection 126 is final only for the caller that holds the most recently signed copy. [`Client::resolve`] cannot
-//!    know whether its copy is the most recent.
+//! The transaction body does not change, so all signed copies have the same id, and at most one of them commits.
+//! Invariants:
+//! 1. Only the signers that the caller supplies are asked to sign, and only for a transaction body that they have
+//!    signed before.
+//! 2. Rejection 126 (`SignatureInvalid`) is final only for the caller that holds the most recently signed copy.
+//!    [`Client::resolve`] cannot know whether its copy is the most recent.
 
 use std::sync::Arc;
 
@@ -37,8 +39,8 @@ impl Client {
             .map_err(|fault| SwapFault::unauthorised(&fault))
     }
 
-    /// Signs this party's own acceptance again, if a policy change has retired its signatures. The transaction stays the same.
-    /// Never pass an acceptance that came from someone else: its content is not checked.
+    /// Signs this party's own swap acceptance again if a policy change has invalidated its signatures. The transaction
+    /// is unchanged. Never pass an acceptance from another party, because its content is signed without being checked.
     ///
     /// # Errors
     /// If the signer fails, or the policy cannot be read.
@@ -78,7 +80,8 @@ impl Client {
         prepared.authorization_of(party)?.check(Some((&state.id, &state.policy))).err()
     }
 
-    /// If `outcome` refuses signatures of these signers, signs and submits the transaction again. Returns the last outcome.
+    /// If `outcome` reports unauthorised signatures, signs the transaction again with `signers` and resubmits it.
+    /// Returns the latest outcome.
     #[doc(hidden)]
     pub async fn reauthorize(
         &self,
@@ -92,13 +95,16 @@ impl Client {
         self.reauthorize_group(SignedSubmission::from_transactions(std::slice::from_ref(sent)), signers, outcome).await
     }
 
-    /// As [`Self::resolve`], for the newest copy of a transaction that these signers have signed. Does not wait for its expiry.
+    /// Resolves a transaction's outcome, and signs it again with `signers` if a policy change has invalidated its
+    /// signatures. Unlike [`Self::resolve`], this method does not wait for the transaction to expire, so `token` must
+    /// be the most recently signed copy.
     pub(crate) async fn resolve_and_reauthorize(&self, token: &Unresolved, signers: &[Arc<dyn Signer>]) -> Outcome {
         let outcome = self.resolve_signed_bytes(token, self.deadline()).await;
         self.reauthorize_group(token.submission(), signers, outcome).await
     }
 
-    /// Resolves a transaction from an outbox, and signs it again if the client has the signer of its only party.
+    /// Resolves a transaction that was recovered from an outbox. If only one party signs it and the client has that
+    /// party's signer, signs it again when necessary.
     #[compiled_once]
     pub(crate) async fn resolve_recovered(&self, token: &Unresolved) -> Outcome {
         if let [party] = token.signers().as_slice()
@@ -106,7 +112,8 @@ impl Client {
             && !token.is_missing_a_signature()
         {
             let outcome = self.resolve_and_reauthorize(token, &[signer]).await;
-            // the earlier process may have sent a newer copy
+            // Do not treat a refusal or an unauthorised signature as final, because the previous process may have sent
+            // a copy with newer signatures.
             if !outcome.is_unauthorised() && !matches!(outcome, Outcome::Refused { .. }) {
                 return outcome;
             }
@@ -126,7 +133,8 @@ impl Client {
             if !outcome.is_unauthorised() {
                 break;
             }
-            // with several signers, any holder of the new keys can complete a copy that was already sent
+            // Check whether the transaction that was already sent can still commit. If it has several signers, anyone
+            // who holds the new keys could replace its invalid signatures and resubmit it.
             let cannot_commit = outcome.is_definite();
             submission = match self.sign_again(&submission, signers).await {
                 Ok(Some(signed)) => signed,
@@ -141,8 +149,8 @@ impl Client {
         outcome
     }
 
-    /// Whether the party's existing signatures satisfied the retired policy under which they were made. Without this
-    /// check, anyone who can write to an outbox could have a transaction signed.
+    /// Returns whether the party's existing signatures were valid under the earlier policy that they were made for.
+    /// Without this check, an attacker who can write to an outbox could get an arbitrary transaction signed.
     async fn was_authorized(&self, prepared: &Prepared, party: &Party) -> Result<bool, Problem> {
         let Some(authorization) = prepared.authorization_of(party) else { return Ok(false) };
         let satisfies =
@@ -150,7 +158,8 @@ impl Client {
         Ok(authorization.check(None).is_ok() || self.policy_records(party).await?.iter().any(satisfies))
     }
 
-    /// The submission with current signatures; `None` if the signers cannot provide them.
+    /// Replaces the submission's signatures that a policy change has invalidated. Returns `None` if `signers` cannot
+    /// supply valid new signatures.
     async fn sign_again(
         &self,
         submission: &SignedSubmission,

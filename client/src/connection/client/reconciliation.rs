@@ -22,7 +22,8 @@ use crate::transaction::outputs::sum_outputs;
 const PAGES_MAX: usize = 16;
 
 impl Client {
-    /// An owner's balances of one asset or of all. Allocations that have expired by `now` count as free.
+    /// Returns an owner's balance of `asset`, or of all assets if `asset` is `None`. Funds in allocations that have
+    /// expired by `now` are reported as free.
     #[compiled_once]
     pub(crate) async fn balances(
         &self,
@@ -47,7 +48,8 @@ impl Client {
         }
     }
 
-    /// Finds the log position that `after` specifies, or by default the position before the oldest retained batch.
+    /// Looks up the log position that the `after` selector identifies. If `after` is `None`, returns the position just
+    /// before the oldest retained batch.
     #[compiled_once]
     pub(crate) async fn find_position(&self, after: Option<After>) -> Result<LogPosition, Problem> {
         let attempt = |node: Arc<dyn LedgerApi>| async move {

@@ -1,4 +1,4 @@
-//! Lookups of references, and of how far they have been pruned.
+//! Looks up settlement references, and reports up to which batch the ledger has pruned them.
 
 use std::sync::Arc;
 
@@ -14,8 +14,9 @@ use super::{Client, invalid_response};
 use crate::connection::api::LedgerApi;
 
 impl Client {
-    /// Looks up a party's reference. Returns the event that used it, the event that ended it if it is a proposal, and whether it
-    /// may have been pruned. Nodes before protocol 7 omit the end of a proposal: use [`Self::terms_status`] with them.
+    /// Looks up a party's reference. The result contains the event that used the reference, the closing event if the
+    /// reference belongs to a proposal, and whether the reference may have been pruned. Nodes before protocol 7 omit
+    /// the closing event, so use [`Self::terms_status`] with those nodes.
     ///
     /// # Errors
     /// If no node responds before the client's deadline.
@@ -48,8 +49,8 @@ impl Client {
         self.call_and_observe_head(attempt, |status| &status.head).await
     }
 
-    /// Returns the latest event that locked funds for an open proposal, and the head after its batch, if the event has
-    /// a reference that is still retained. Nodes that do not support protocol 7 return `None`.
+    /// Returns the latest event that locked funds for an open proposal, and the head after that event's batch. Returns
+    /// `None` if the event has no retained reference, or if the node does not support protocol 7.
     ///
     /// # Errors
     /// If no node responds before the client's deadline.
@@ -69,7 +70,8 @@ impl Client {
         Ok(found.filter(|(event, _)| event.terms == Some(*terms)))
     }
 
-    /// Reports up to which point the ledger has pruned references. Only `head` and `forgotten` of the result are set.
+    /// Returns the point in the log up to which the ledger has pruned references. Only the result's `head` and
+    /// `forgotten` (the pruning point) are set.
     ///
     /// # Errors
     /// If no node responds before the client's deadline.

@@ -1,7 +1,8 @@
-//! Recognises a failure that an earlier execution of the same operation has caused.
+//! Detects when an operation failed only because the same operation has already been executed.
 //!
-//! The SDK and the ledger check funds before references. A repeated operation can therefore fail because the first one spent
-//! the funds. An application would record that failure as "not paid", so it is replaced by rejection 214 or 213.
+//! The SDK and the ledger check funds before references. A repeated operation can therefore fail because its first
+//! execution spent the funds. An application would record that failure as "not paid", so the SDK reports `NoteRepeated`
+//! (214) or `TermsSettled` (213) instead.
 
 use futures::future::try_join_all;
 use ledger::{Party, Rejection, SettlementReference, Terms};
@@ -11,7 +12,7 @@ use seams::compiled_once;
 
 use super::Client;
 
-/// The parts of an operation that the ledger commits at most once.
+/// An operation's idempotency keys: its references and terms, each of which the ledger commits at most once.
 #[derive(Debug, Default)]
 pub(crate) struct OperationKeys {
     /// The operation's references, in the order of the transaction's notes.
@@ -25,12 +26,13 @@ impl OperationKeys {
         references: impl IntoIterator<Item = (Party, SettlementReference)>,
         terms: impl IntoIterator<Item = &'a Terms>,
     ) -> Self {
-        // a single leg is sent as a plain payment, without terms
+        // Skip single-leg terms, because they are sent as a plain payment and the ledger does not record them.
         let terms = terms.into_iter().filter(|terms| terms.legs.len() > 1).cloned().collect();
         Self { references: references.into_iter().collect(), terms }
     }
 
-    /// The keys to look up after a rejection. There are none unless an earlier execution can cause that rejection.
+    /// Returns the idempotency keys to look up after a rejection. The result is empty unless an earlier execution of
+    /// the same operation could have caused the rejection.
     pub(crate) fn after_rejection(
         rejection: &Rejection,
         references: impl IntoIterator<Item = (Party, SettlementReference)>,
@@ -54,7 +56,8 @@ impl OperationKeys {
 }
 
 impl Client {
-    /// The rejection of an operation with these keys, if one of them is already used. The reads are linearizable.
+    /// Looks up an operation's idempotency keys with linearizable reads. If a key is already used, returns the
+    /// rejection that reports the operation as a duplicate.
     #[compiled_once]
     pub(crate) async fn find_repeat(&self, keys: &OperationKeys) -> Result<Option<Rejection>, Problem> {
         let (mut references, mut settlements) = (Vec::new(), Vec::new());

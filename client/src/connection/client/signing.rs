@@ -16,7 +16,8 @@ use crate::transaction::builder::TransactionBuilder;
 use crate::transaction::context::Context;
 use crate::transaction::prepared::{Prepared, SignedTransaction};
 
-/// The symbol in the transaction from which a marker secret is derived. Changing it would hide existing markers.
+/// The asset symbol in the fixed transaction that [`Client::marker_secret`] signs to derive a party's secret. Never
+/// change it, or desks could no longer find their existing on-ledger hold and cancellation records.
 const MARKER_SYMBOL: &str = "seriatim.marker";
 
 impl Client {
@@ -30,14 +31,14 @@ impl Client {
     pub async fn sign_with(&self, signer: &dyn Signer, prepared: Prepared) -> Result<Prepared, Problem> {
         let party = signer.party();
         let mut signed = self.call_signer(prepared, |prepared| signer.add_signature(prepared)).await??;
-        // the ledger rejects a sole signer's retired keys immediately; other invalid authorisations leave the outcome
-        // unknown until expiry
+        // Replace signatures from retired keys only if the transaction has several signers, because its outcome would
+        // otherwise stay unknown until it expires. With a single signer, the ledger rejects retired keys immediately.
         let is_sole_signer = signed.required_signers().len() == 1;
         for _ in 0..REBUILDS_MAX {
             if is_sole_signer || self.cached_authorization_fault(&signed, &party) != Some(AuthorizationFault::Retired) {
                 break;
             }
-            // the policy may have changed while the signer was working
+            // Sign again, because the policy may have changed while the signer was working.
             signed = self.call_signer(signed, |prepared| signer.add_signature(prepared)).await??;
         }
         match self.cached_authorization_fault(&signed, &party) {
@@ -47,8 +48,9 @@ impl Client {
         }
     }
 
-    /// The secret with which a party's desks name and encrypt their markers. It is derived from the founding key's signature of a
-    /// fixed transaction, which has always been expired and is never sent.
+    /// Derives the secret that a party's desks use to name and encrypt their on-ledger hold and cancellation records.
+    /// The secret comes from the founding key's signature over a fixed, already expired transaction, which is never
+    /// sent.
     ///
     /// # Errors
     /// If the signer fails or does not hold the founding key.
@@ -138,7 +140,7 @@ impl Client {
                 Err(problem)
             }
             Ok(Err(problem)) => failure(ProblemKind::Unauthenticated, problem.to_string()),
-            // the read is retried, which asks the signer again
+            // Report a timeout, so that the client retries the read and asks the signer again.
             Err(_elapsed) => failure(ProblemKind::Timeout, format!("no response within {limit:?}")),
         }
     }
@@ -165,7 +167,8 @@ mod tests {
     use crate::Key;
     use crate::testkit::LocalLedger;
 
-    /// Signs read credentials for the party of seed 1, with the key of `seed`.
+    /// A mock signer that signs read credentials after a delay. Its party's key is generated from seed 1, so any other
+    /// `seed` produces invalid signatures.
     #[derive(Debug)]
     struct KeyService {
         seed: u8,

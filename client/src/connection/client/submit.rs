@@ -36,7 +36,7 @@ impl Client {
     }
 
     pub(crate) async fn submit_until(&self, submission: &SignedSubmission, deadline: Instant) -> Vec<Outcome> {
-        // the span joins the caller's trace if there is one, and otherwise starts a new trace
+        // Start a span within the caller's trace, or in a new trace if the caller has none.
         let span = Span::entry("submit", SpanKind::Client, &Parent::current(), Instant::now());
         span.name_call(Call::Grpc("seriatim.v1.Ledger/Submit"));
         let (span, trace) = (&span, &span.parent());
@@ -45,7 +45,7 @@ impl Client {
                 submissions: vec![wire::Submission { tag: 1, transactions: submission.members.clone() }],
                 timeout_ms: timeout_millis(self.attempt_time_limit(deadline)),
             };
-            // after several attempts, the span names the server of the last one
+            // Record the server's address on the span. Each retry overwrites the previous address.
             node.address().into_iter().for_each(|address| span.name_server(address));
             let submitted = {
                 let _entered = trace.enter();
@@ -75,7 +75,8 @@ impl Client {
         }
     }
 
-    /// Converts a node's decisions to outcomes, and records them for the choice of the next head.
+    /// Converts a node's results for a submission into outcomes. Also records them, so that the ledger head that the
+    /// client includes in its next transaction covers these outcomes.
     pub(crate) fn record_outcomes(&self, submission: &SignedSubmission, decisions: Vec<Decision>) -> Vec<Outcome> {
         let outcome =
             |(member, decision)| Outcome::from_decision(decision, || Unresolved::from_submission(submission, member));
@@ -102,7 +103,8 @@ impl Client {
             return outcome;
         }
         if self.now() >= token.valid_until() && self.reach_log_time(token.valid_until(), deadline).await {
-            // no copy can commit any more, so rejection 126 is final, even for a client that may not read the transaction
+            // Resolve once more. The transaction has expired, so no copy can commit, and a `SignatureInvalid` rejection
+            // (126) is now final even if the client may not read the transaction.
             return self.resolve_signed_bytes(token, deadline).await;
         }
         let waited = self.await_other_signer(token, deadline).await;
@@ -117,8 +119,8 @@ impl Client {
         Outcome::unauthorised(token.clone(), message)
     }
 
-    /// Resolves the exact signed bytes in `token`. If their signatures are not authorised, a copy with other signatures
-    /// may still commit.
+    /// Determines the outcome of the transaction exactly as it is signed in `token`. If those signatures are
+    /// unauthorised, the same transaction may still commit with other signatures.
     #[compiled_once]
     pub(super) async fn resolve_signed_bytes(&self, token: &Unresolved, deadline: Instant) -> Outcome {
         if let Some(outcome) = self.look_up_outcome(token, deadline).await {
@@ -127,7 +129,8 @@ impl Client {
         let unknown = |problem| Outcome::unknown(token.clone(), problem);
         let outcomes = self.submit_until(&token.submission(), deadline).await;
         match outcomes.into_iter().nth(token.member_index()) {
-            // this attempt was refused, but an earlier attempt may still be sequenced
+            // Report the outcome as unknown, because an earlier attempt may still be sequenced even though this attempt
+            // was refused.
             Some(Outcome::Refused { problem }) => unknown(problem),
             Some(outcome) => outcome,
             None => unknown(Problem::new(
@@ -141,12 +144,14 @@ impl Client {
     /// the outcome.
     pub(super) async fn look_up_outcome(&self, token: &Unresolved, deadline: Instant) -> Option<Outcome> {
         let unknown = |problem| Some(Outcome::unknown(token.clone(), problem));
-        // with other parties' read credentials, a committed transaction would be hidden and appear to have expired
+        // Read with the credentials of the transaction's signers. With other credentials, a committed transaction would
+        // be hidden and appear to have expired.
         let client = self.reading_as(token.signers());
         let status =
             match client.status_with_deadline(&token.transaction(), Consistency::Linearizable, false, deadline).await {
                 Ok(status) => status,
-                // a client without read access can still learn the outcome by resubmitting the signed bytes
+                // If the client has no read access, let the caller learn the outcome by resubmitting the signed
+                // transaction.
                 Err((problem, _))
                     if (CredentialRefusal::from_problem(&problem).is_some() || is_retired_keys_error(&problem))
                         && !token.is_missing_a_signature() =>
@@ -182,7 +187,7 @@ pub(crate) fn definite_decisions(results: Vec<Answer>, ids: &[TransactionId]) ->
         ));
     }
     let unknown = results.iter().find_map(|result| match &result.decision {
-        // a pruned outcome stays unknown, so retrying does not help
+        // Select only the unknown outcomes that a retry can resolve. A pruned outcome stays unknown.
         Decision::Unknown(problem) if problem.retry() != Retry::Never => Some(problem.clone()),
         Decision::Unknown(_) | Decision::Sequenced { .. } | Decision::Rejected(_) => None,
     });
@@ -191,11 +196,12 @@ pub(crate) fn definite_decisions(results: Vec<Answer>, ids: &[TransactionId]) ->
         Decision::Rejected(_) | Decision::Sequenced { .. } | Decision::Unknown(_) => None,
     });
     if let Some(message) = too_early {
-        // the same bytes may be sequenced later, once their expiry is within the validity limit
+        // Return an error rather than a final rejection, because the same bytes may be sequenced later, once their
+        // expiry is within the validity limit.
         return Err(Problem::bad_request(VALID_UNTIL_FIELD, message));
     }
     match unknown {
-        // whichever error the node reports, the transaction may have committed
+        // Report an unknown outcome regardless of the node's error, because the transaction may have committed.
         Some(problem) => Err(Problem { kind: ProblemKind::OutcomeUnknown, message: problem.to_string(), ..problem }),
         None if is_partly_committed(&results) => {
             Err(Problem::new(ProblemKind::DoubtfulAnswer, "the response reports a partly committed atomic group"))
@@ -204,8 +210,8 @@ pub(crate) fn definite_decisions(results: Vec<Answer>, ids: &[TransactionId]) ->
     }
 }
 
-/// Whether a node claims that only part of an atomic group committed. That is impossible unless the results also show
-/// that a member was sequenced outside the group earlier.
+/// Returns whether a node's results wrongly claim that only part of an atomic group committed. Mixed results are valid
+/// only if one of the group's transactions had already been sequenced on its own.
 fn is_partly_committed(results: &[Answer]) -> bool {
     let was_sequenced_alone = |result: &Answer| match &result.decision {
         Decision::Sequenced { record, .. } => {

@@ -15,8 +15,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::{EndpointTable, UNCHECKED_AGE_MAX};
 use crate::connection::api::LedgerApi;
 
-/// The default silence timeout. A call detects an unresponsive node after twice this time, which is about as long as an
-/// election takes.
+/// The default time that a node may be silent before it is probed. A call detects an unresponsive node after twice this
+/// time, which is about as long as an election takes.
 pub(crate) const SILENCE_TIMEOUT: Duration = Duration::from_millis(400);
 /// How long calls skip an unresponsive node without probing it again.
 const UNRESPONSIVE_SKIP_DURATION: Duration = Duration::from_secs(1);
@@ -24,11 +24,12 @@ const UNRESPONSIVE_SKIP_DURATION: Duration = Duration::from_secs(1);
 /// a call. Otherwise a client on a slow link, whose probes queue behind its uploads, would fail over endlessly.
 const TIMEOUT_DOUBLINGS_MAX: u32 = 4;
 
-/// Why an attempt at an endpoint has failed.
+/// The reason why one attempt to call an endpoint failed.
 #[derive(Debug)]
 pub(crate) struct AttemptFailure {
     pub(crate) problem: Problem,
-    /// An endpoint that does respond, if the attempt failed because its node is unresponsive.
+    /// Another endpoint that is responding, to which the client can fail over. Set only if the attempt failed because
+    /// its own node is unresponsive.
     pub(crate) responsive_endpoint: Option<usize>,
 }
 
@@ -44,7 +45,8 @@ impl EndpointTable {
         self.watch(endpoint, self.silence_timeout).await
     }
 
-    /// Like [`Self::watch_call`], but probes less often, because a healthy stream can be idle indefinitely.
+    /// Monitors a node while a stream is open, and returns only if the client should fail over. It probes less often
+    /// than [`Self::watch_call`], because a healthy stream can be idle indefinitely.
     pub(crate) async fn watch_stream(&self, endpoint: usize) -> AttemptFailure {
         self.watch(endpoint, self.silence_timeout * 5 / 2).await
     }
@@ -65,18 +67,19 @@ impl EndpointTable {
                         responsive_endpoint,
                     };
                 }
-                // the call may have reached the node that previously had this address
+                // The endpoint now serves another ledger. Report an unknown outcome, because the call may have reached
+                // the node that previously had this address.
                 Ok(Err(problem)) if LedgerMismatch::of(&problem).is_some() => {
                     return Problem::new(ProblemKind::OutcomeUnknown, problem.message).into();
                 }
-                // if the connection is broken, the call fails by itself
+                // Continue monitoring even after a probe error, because a broken connection also fails the call itself.
                 Ok(Ok(_) | Err(_)) => since = Instant::now(),
             }
         }
     }
 
-    /// Returns when the next probe is due for a monitor that started or last probed at `since`, or `None` if a probe
-    /// would change nothing.
+    /// Returns when to probe the endpoint next, or `None` if it needs no probing. `since` is the time of the last
+    /// probe, or the time at which monitoring started.
     fn next_probe_at(&self, endpoint: usize, since: Instant, silence: Duration) -> Option<Instant> {
         let state = self.state.lock();
         let endpoint_state = &state.endpoints[endpoint];
@@ -88,7 +91,8 @@ impl EndpointTable {
         silent.into_iter().chain(outdated).min()
     }
 
-    /// Returns the result of [`Self::probe_and_admit`], or an error if the node is silent while another node responds.
+    /// Probes an endpoint and verifies that it serves the client's ledger. Fails early if its node stays silent while
+    /// another node responds.
     pub(super) async fn admit_unless_unresponsive(
         &self,
         endpoint: usize,
@@ -104,7 +108,7 @@ impl EndpointTable {
         }
         tokio::select! {
             biased;
-            // cancelling loses only a probe
+            // This branch is cancel safe, because it only sends a read-only probe.
             admission = self.probe_and_admit(endpoint) => Ok(admission),
             responsive_endpoint = self.detect_silence(endpoint) => {
                 self.mark_unresponsive(endpoint, responsive_endpoint);
@@ -125,7 +129,7 @@ impl EndpointTable {
                 continue;
             }
             let (responsive_endpoint, round_trip) = self.first_to_respond(endpoint).await;
-            // if the other nodes are slow too, extend this node's timeout by their round-trip time
+            // Extend this node's timeout by the responding node's round-trip time, in case the whole cluster is slow.
             sleep(round_trip).await;
             if is_silent() {
                 return responsive_endpoint;
@@ -156,7 +160,7 @@ impl EndpointTable {
         let mut state = self.state.lock();
         let endpoint_state = &mut state.endpoints[endpoint];
         endpoint_state.admitted = None;
-        // concurrent calls detect the same unresponsive node; count the failover only once
+        // Count the failover only once, because concurrent calls can detect the same unresponsive node.
         if endpoint_state.unresponsive.replace((Instant::now(), responsive_endpoint)).is_none() {
             tracing::debug!(node = self.name(endpoint), "a node is unresponsive while another node responds");
             state.failovers = state.failovers.saturating_add(1);

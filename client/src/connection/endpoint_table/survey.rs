@@ -13,10 +13,10 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::EndpointTable;
 use crate::connection::api::LedgerApi;
 
-/// How long the other endpoints have to respond after the first has. An unresponsive node delays a client's startup by
-/// this much.
+/// How long the client waits for the remaining endpoints after the first endpoint has responded to its probe. An
+/// unresponsive node delays the client's startup by this time.
 const STRAGGLERS_TIMEOUT: Duration = Duration::from_secs(1);
-/// The delay before a failed endpoint is probed again, while the survey waits for other endpoints.
+/// The delay before a failed probe is retried, while the client is still waiting for other endpoints to respond.
 const PROBE_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 type ProbeResult = Result<Arc<wire::ClusterInfo>, Problem>;
@@ -24,7 +24,7 @@ type ProbeResult = Result<Arc<wire::ClusterInfo>, Problem>;
 /// unusable.
 type Admission = Result<(Addressee, Arc<dyn LedgerApi>), Problem>;
 
-/// A node of a ledger that the client might use.
+/// A node that responded to a probe, and whose ledger the client may select.
 struct Candidate<'a> {
     endpoint: usize,
     ledger: Addressee,
@@ -50,7 +50,8 @@ impl EndpointTable {
             return Err(self.several_ledgers_error(&candidates));
         }
         if let Some(chosen) = candidates.iter().max_by_key(|candidate| candidate.ledger.incarnation()) {
-            // verify the chosen endpoint first, so that the others are checked against its incarnation
+            // Verify the chosen endpoint first, so that the other endpoints are checked against its ledger's
+            // incarnation.
             drop(self.verify_ledger(chosen.endpoint, chosen.info));
             let stragglers = (0..descriptions.len()).filter(|endpoint| descriptions[*endpoint].is_none());
             stragglers.for_each(|endpoint| self.mark_unresponsive(endpoint, chosen.endpoint));
@@ -123,12 +124,13 @@ impl Candidate<'_> {
         }
         match self.ledger.incarnation().zip(other.ledger.incarnation()) {
             Some((one, other)) => one != other,
-            // without incarnations, two clusters with the same name are distinguished by having no member in common
+            // If incarnation ids are unavailable, treat two clusters with the same name as different when they have no
+            // member in common.
             None => self.member_keys().zip(other.member_keys()).is_some_and(|(one, other)| one.is_disjoint(&other)),
         }
     }
 
-    /// The keys of the members, if the node knows all of them.
+    /// Returns the public keys of the cluster's members, or `None` unless the node knows all of them.
     fn member_keys(&self) -> Option<BTreeSet<&[u8]>> {
         let keys: BTreeSet<&[u8]> = self.info.members.iter().map(|member| member.key.as_ref()).collect();
         (!keys.is_empty() && keys.iter().all(|key| !key.is_empty())).then_some(keys)

@@ -1,9 +1,11 @@
-//! The connection to one endpoint, which is replaced when a new connection reaches a better node.
+//! Maintains the connection to one endpoint, and replaces it if its node is unhealthy and a new connection reaches a
+//! healthy node.
 //!
-//! A TCP load balancer chooses a node only for a new connection, and so does a name with several addresses. So a connection in
-//! use is checked with `grpc.health.v1`. If its node is silent or not ready, a trial connection is opened. The trial replaces the
-//! connection only if it reaches a ready node of the same ledger while the first node still fails the check. Overload, an election
-//! or an outage of the whole cluster therefore interrupts no call. An idle connection is not checked.
+//! A TCP load balancer, or a host name with several addresses, selects a node only when a connection is opened. The
+//! client therefore checks each active connection with `grpc.health.v1`, and opens a second connection if the node is
+//! silent or not ready. The second connection replaces the first only if it reaches a ready node of the same ledger
+//! while the first node still fails the check. Overload, an election or an outage of the whole cluster therefore
+//! interrupts no call. An idle connection is not checked.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -30,11 +32,12 @@ use tonic_health::pb::health_client::HealthClient;
 use super::CONNECT_TIMEOUT;
 use crate::connection::route::Route;
 
-/// The pause between two checks, and the shortest time that a node has to respond to a check.
+/// The interval between health checks of a connection, which is also the minimum timeout of a check.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Consecutive checks that must find a node not ready. Most elections are over sooner.
+/// The number of consecutive health checks that must report "not ready" before the client tries to replace the
+/// connection. Most elections finish sooner.
 const UNREADY_CHECKS: u32 = 2;
-/// The maximum number of times that the pause between trial connections doubles.
+/// The maximum number of times that the backoff doubles between attempts to replace an unhealthy connection.
 const PAUSE_DOUBLINGS_MAX: u32 = 2;
 /// The maximum number of times that the health check timeout doubles during consecutive reconnections. On a slow link,
 /// the checks queue behind the client's own uploads, which must be able to finish.
@@ -60,9 +63,9 @@ struct MonitorState {
 struct Connection {
     channel: Channel,
     dialler: Dialler,
-    /// The node's latest description of itself.
+    /// The latest `GetCluster` response on this connection, which identifies the node and its ledger.
     node: Mutex<Option<wire::ClusterInfo>>,
-    /// Whether a response has arrived since the latest check began.
+    /// Whether a response has arrived on this connection since the latest health check began.
     has_responded: AtomicBool,
     /// Signals that the connection has been replaced. Each open call holds a receiver.
     is_replaced: watch::Sender<bool>,
@@ -129,7 +132,7 @@ impl OpenCall {
                 self.connection.has_responded.store(true, Ordering::Relaxed);
                 response
             }
-            // cancelling the call leaves its outcome unknown, as the status says
+            // Cancel the call if its connection is replaced. The returned status reports the call's outcome as unknown.
             status = self.wait_until_replaced() => Err(status),
         }
     }
@@ -152,7 +155,7 @@ impl OpenCall {
     }
 
     async fn wait_until_replaced(&mut self) -> Status {
-        // the sender outlives this call
+        // `wait_for` cannot fail, because `self.connection` owns the channel's sender.
         drop(self.is_replaced.wait_for(|is_replaced| *is_replaced).await);
         Status::deadline_exceeded("the node stopped serving, and the client has reconnected to another node")
     }
@@ -161,7 +164,8 @@ impl OpenCall {
 impl MonitorState {
     /// Checks the connection's health while it is in use, and replaces it when necessary. Never returns.
     async fn monitor(self: Arc<Self>, check_timeout: Duration) {
-        // all three counters are reset when a health check passes
+        // Count failed health checks, attempts to replace the connection, and successful replacements. A successful
+        // health check resets all three counters.
         let (mut failures, mut trials, mut replacements) = (0_u32, 0_u32, 0_u32);
         let mut trial_due = Instant::now();
         self.wait_until_used().await;
@@ -181,7 +185,7 @@ impl MonitorState {
                 tracing::info!(endpoint = %self.route.endpoint.uri(), reason = ?fault, "reconnected to another node");
                 replacements = replacements.saturating_add(1);
             }
-            // the jitter spreads the trials of clients that share a node
+            // Add jitter to the backoff, so that the clients of one node do not all reconnect at the same time.
             let percent = 50 + u32::try_from(next_u64(&OsEntropy) % 50).unwrap_or_default();
             trial_due = Instant::now() + CHECK_INTERVAL * (percent << trials.min(PAUSE_DOUBLINGS_MAX)) / 100;
             trials = trials.saturating_add(1);
@@ -195,7 +199,8 @@ impl MonitorState {
         }
     }
 
-    /// Opens a trial connection. Returns whether it has replaced the current one.
+    /// Opens a new connection, and switches to it if it is healthy while `current` is still unhealthy. Returns whether
+    /// the connection was replaced.
     async fn try_replacing(&self, current: &Connection, limit: Duration) -> bool {
         current.dialler.demote_address();
         let trial = Connection::new(&self.route);
@@ -209,7 +214,8 @@ impl MonitorState {
         }
         match self.check(current, limit).await {
             Ok(()) => false,
-            // the node is fine, so the connection is congested, or it is dead and its pings will time out
+            // Do not switch, because the new connection reached the same healthy node. The current connection is either
+            // congested, or dead and about to be closed by a ping timeout.
             Err(NodeFault::Silent) if trial.node_id() == current.node_id() => false,
             Err(_) => {
                 *self.current.lock() = trial;
@@ -229,7 +235,8 @@ impl MonitorState {
         match timeout(limit, health.check(HealthCheckRequest::default())).await {
             Ok(Ok(response)) if response.get_ref().status() == ServingStatus::NotServing => Err(NodeFault::NotReady),
             Err(_) if !connection.has_responded.load(Ordering::Relaxed) => Err(NodeFault::Silent),
-            // a broken connection reconnects by itself, and a proxy may not forward health checks
+            // Treat any other result as healthy, because a broken connection reconnects by itself, and a proxy may not
+            // forward health checks.
             Ok(_) | Err(_) => Ok(()),
         }
     }

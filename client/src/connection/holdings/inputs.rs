@@ -1,4 +1,5 @@
-//! Chooses inputs within the ledger's two limits: their number, and their sum, which must fit in one quantity.
+//! Selects transaction inputs within the ledger's two limits: the number of inputs is bounded, and their sum must not
+//! overflow a `Quantity`.
 
 use ledger::Quantity;
 use ledger::view::LiveOutput;
@@ -18,8 +19,8 @@ pub struct Merge {
 }
 
 impl Merge {
-    /// Plans the next merge or split for positions, sorted in descending order, that total at least `required` but from
-    /// which [`select_inputs`] cannot fund one transaction.
+    /// Plans the next merge or split when the positions total at least `required`, but [`select_inputs`] cannot fit
+    /// enough of them into one transaction. The positions must be sorted by descending quantity.
     pub fn plan(descending: impl Iterator<Item = LiveOutput>, required: Quantity, inputs_max: usize) -> Self {
         let (mut total, mut inputs, mut split) = (Quantity::ZERO, Vec::new(), None);
         for position in descending.take_while(|position| quantity_of(position).is_positive()) {

@@ -27,7 +27,7 @@ pub enum PartyFileFault {
     Invalid {
         /// The party file.
         path: PathBuf,
-        /// The cause and the remedy.
+        /// A message that explains what is wrong with the file and how to fix it.
         reason: String,
     },
     /// A key's location is missing or malformed.
@@ -41,7 +41,7 @@ pub enum PartyFileFault {
         "the party file is for ledger {expected}, but the nodes serve ledger {found}: correct the endpoints, or use that ledger's party file"
     )]
     OtherLedger {
-        /// The ledger in the file.
+        /// The id of the ledger that the party file was written for.
         expected: ClusterId,
         /// The ledger that the client uses.
         found: ClusterId,

@@ -10,17 +10,18 @@ use ledger::policy::{Policy, PolicyAction, PolicyChange, PublicKey, SignedPolicy
 use super::{KeySource, PartyFile};
 use crate::connection::policy::is_operating_key;
 
-/// A change that was prepared or submitted, and is not known to have committed.
+/// A signing policy change that was prepared or submitted, but is not known to have committed.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct UnfinishedChange {
-    /// The ledger's incarnation when the change was started. After a restore, the change may have committed and been
-    /// reversed in the lost history.
+    /// The ledger's incarnation when the policy change was started. If the incarnation differs later, the ledger was
+    /// restored from a backup, and the lost history may have committed and then reversed this change.
     pub incarnation: Option<[u8; 16]>,
     /// The policy change that was prepared or submitted.
     pub change: PolicyChange,
 }
 
-/// The policies that a party's changes have put in force, starting with the equivalent of its founding key.
+/// Returns every policy that the party has had, oldest first. The first entry is a single-key policy that represents
+/// the founding key.
 fn policy_history(party: Party, changes: &[SignedPolicyChange]) -> Vec<Policy> {
     let (mut policies, mut proposed) = (vec![Policy::single(party.into())], None);
     for SignedPolicyChange { change, .. } in changes {
@@ -40,7 +41,7 @@ pub fn policy_version(changes: &[SignedPolicyChange]) -> u64 {
     changes.iter().map(|signed| u64::from(sets_policy(&signed.change))).sum()
 }
 
-/// The keys that were once in force, and belong to neither the current policy nor a pending recovery.
+/// Returns the keys of the party's earlier policies that belong to neither its current policy nor a pending recovery.
 #[must_use]
 pub fn retired_keys(party: Party, changes: &[SignedPolicyChange]) -> BTreeSet<PublicKey> {
     let policies = policy_history(party, changes);
@@ -56,7 +57,8 @@ impl PartyFile {
         policy_history(self.party, &self.changes).pop().unwrap_or_else(|| Policy::single(self.party.into()))
     }
 
-    /// Copies the ledger's changes. Only the file's own unfinished change counts as approved by the owner.
+    /// Appends the committed policy changes that the file does not contain yet. A change is marked as approved by the
+    /// owner only if it was started with this file.
     pub fn record(&mut self, committed: &[SignedPolicyChange]) {
         let mut approved = self.approved_version();
         for signed in committed.iter().skip(self.changes.len()) {
@@ -64,7 +66,7 @@ impl PartyFile {
             self.changes.push(signed.clone());
             if self.unfinished_change.take_if(|unfinished| unfinished.change == signed.change).is_some() {
                 approved = policy_version(&self.changes);
-                // a discarded key is reinstated only if the owner's own change adds it
+                // Remove from `discarded_keys` only the keys that the owner's own change has added back to the policy.
                 self.discarded_keys = &self.discarded_keys - &(&self.last_policy().keys() - &before);
             }
             self.unfinished_change.take_if(|unfinished| {
@@ -98,8 +100,8 @@ impl PartyFile {
         self.approve(approved);
     }
 
-    /// Whether a key only administers or recovers the party, so that a desk must not hold it. `current` is the ledger's policy,
-    /// which may be newer than the file.
+    /// Returns whether a key is used only for administration or recovery, in which case a desk must not hold it.
+    /// `current` is the ledger's policy, which may be newer than the file.
     #[must_use]
     pub fn is_administrative(&self, source: &KeySource, key: &PublicKey, current: Option<&Policy>) -> bool {
         let changes = self
@@ -115,7 +117,8 @@ impl PartyFile {
             return false;
         }
         let newest = active.into_iter().chain(history.iter().rev()).find(|policy| policy.keys().contains(key));
-        // an abandoned request may have listed an admin key
+        // If no policy lists the key, treat it as administrative when the file records its public key, because it may
+        // be an admin key from an abandoned policy change.
         newest.map_or(self.public_key_of(source).is_some(), |policy| !is_operating_key(policy, key))
     }
 }

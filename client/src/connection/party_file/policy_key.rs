@@ -1,4 +1,5 @@
-//! Files of policy keys. Their header keeps any release from loading one as the founding key of an unrelated party.
+//! Reads and writes the key files of signing policies. Each file starts with a header, so that no release can mistake
+//! it for the founding key of an unrelated party.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
@@ -53,7 +54,8 @@ pub fn is_policy_key(path: &Path) -> bool {
         .is_some_and(|content| lines(&content).next().is_some_and(|line| line.starts_with(HEADER)))
 }
 
-/// Creates a private file. A crash leaves the whole file or none, so an interrupted rotation can be repeated.
+/// Atomically creates a file with mode 0600. A crash leaves either the complete file or no file, so an interrupted key
+/// rotation can be repeated.
 pub(super) fn create_private_file(path: &Path, content: &[u8]) -> io::Result<()> {
     let write = |path: &Path| {
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
@@ -62,7 +64,8 @@ pub(super) fn create_private_file(path: &Path, content: &[u8]) -> io::Result<()>
     let mut unique = [0; 8];
     OsEntropy.fill(&mut unique);
     let partial = path.with_extension(format!("{}.partial", hex::encode(unique)));
-    // Unlike a rename, a link never replaces its target. FAT and some network file systems have no links.
+    // Publish the file with a hard link, which, unlike a rename, never replaces an existing file. Fall back to a direct
+    // write, because FAT and some network file systems have no hard links.
     let created = write(&partial).and_then(|()| fs::hard_link(&partial, path).or_else(|_| write(path)));
     created.and(fs::remove_file(&partial))?;
     seams::files::sync_directory_of(path)
@@ -88,10 +91,11 @@ impl Key {
     }
 }
 
-/// Improves the error for a path that was given in place of a founding key's file.
+/// Returns a more helpful error if `path` is a PKCS#11 URI, a policy key or a party file instead of a founding key
+/// file.
 fn explain_load_error(path: &Path, fault: KeyFault) -> KeyFault {
     if path.to_str().is_some_and(pkcs11::Uri::has_scheme) {
-        // The rest of the URI may contain a PIN.
+        // Report only the URI's scheme, because the rest of the URI may contain a PIN.
         invalid_key_file(Path::new("pkcs11:…"), URI_ADVICE)
     } else if is_policy_key(path) {
         invalid_key_file(

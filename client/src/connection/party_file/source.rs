@@ -18,7 +18,7 @@ use seams::sync::Mutex;
 use super::{PartyFileFault, read_key};
 use crate::connection::policy::KeySigner;
 
-/// Where a private key is. The text form is a PKCS#11 URI or a path.
+/// The location of a private key, written as a file path or a PKCS#11 URI.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum KeySource {
@@ -29,8 +29,8 @@ pub enum KeySource {
 }
 
 impl KeySource {
-    /// Reads the key file, or the public key in the HSM. Blocks until the HSM responds or the URI's timeout elapses. The login is
-    /// left to the first signature, unless the token hides its public keys.
+    /// Reads the key file, or the public key in the HSM. Blocks until the HSM responds or the URI's timeout elapses.
+    /// The HSM login is deferred until the first signature, unless the token requires a login to read public keys.
     ///
     /// # Errors
     /// If the key is missing or inaccessible, or the URI is invalid or ambiguous.
@@ -38,7 +38,7 @@ impl KeySource {
         self.open_with_public_key(None)
     }
 
-    /// As [`Self::open`], but does not contact an HSM if the public key is given.
+    /// Opens the key like [`Self::open`], but does not contact an HSM if the public key is given.
     ///
     /// # Errors
     /// Returns the same errors as [`Self::open`].
@@ -76,7 +76,8 @@ impl KeySource {
 impl FromStr for KeySource {
     type Err = PartyFileFault;
 
-    /// Leaves the validation of a URI to [`Self::open`], because argument parsers print the values that they reject.
+    /// Parses a file path or a PKCS#11 URI. The URI is validated later, in [`Self::open`], because argument parsers
+    /// print rejected values, and a URI may contain a PIN.
     fn from_str(text: &str) -> Result<Self, PartyFileFault> {
         match text.trim() {
             "" => Err(PartyFileFault::Source("the key is empty: name a key file or a PKCS#11 URI".to_owned())),
@@ -145,7 +146,8 @@ impl HsmName {
     }
 }
 
-/// Resolves a file's directory, but not the file itself, which may be missing or a symbolic link.
+/// Returns a file's absolute path, with its directory canonicalised. The file name is not resolved, because the file
+/// may be missing or a symbolic link.
 pub(super) fn absolute(file: &Path) -> PathBuf {
     let file = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
     let resolved = file.parent().and_then(|parent| Some(parent.canonicalize().ok()?.join(file.file_name()?)));

@@ -1,4 +1,4 @@
-//! The TOML form of a party file. Errors quote no values, because the file holds a secret.
+//! Parses and writes party files as TOML. Error messages never quote values, because the file contains a secret.
 
 use std::path::Path;
 
@@ -64,7 +64,8 @@ pub(super) fn parse(text: &str, directory: &Path) -> Result<PartyFile, String> {
     })
 }
 
-/// Updates the text of a file, which is empty for a new one. Unchanged fields keep their spelling and comments.
+/// Renders a party file as TOML by editing its existing `text`, which is empty for a new file. Preserves the formatting
+/// and comments of unchanged fields.
 pub(super) fn render(new: &PartyFile, text: &str, directory: &Path) -> Result<String, String> {
     let blank = format!("{HEADER_COMMENT}\nformat = {FORMAT}\nparty = \"{}\"\n", new.party.address());
     let text = if text.trim().is_empty() { blank.as_str() } else { text };
@@ -146,7 +147,8 @@ fn parse_key_source(text: &str, directory: &Path) -> Result<KeySource, String> {
     }
 }
 
-/// A key in or below the party file's directory gets a relative path, so that the directory can be moved.
+/// Formats a key's location for the party file. A key in or below the party file's directory gets a relative path, so
+/// that the directory can be moved.
 fn key_text(key: &KeySource, directory: &Path) -> Result<String, String> {
     let path = match key {
         KeySource::Pkcs11(uri) => return Ok(uri.clone()),
@@ -168,7 +170,8 @@ fn set_field(file: &mut DocumentMut, name: &str, value: Option<Value>) {
     }
 }
 
-/// Writes one entry per line. Comments between the entries are dropped, because they could end up beside another key.
+/// Sets a TOML array, with one entry per line. Existing comments between the entries are dropped, because they could
+/// end up beside the wrong entry.
 fn set_list(file: &mut DocumentMut, name: &str, entries: Vec<String>) {
     let mut list = Array::new();
     for entry in entries {

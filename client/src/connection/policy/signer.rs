@@ -1,4 +1,5 @@
-//! Single keys, and the signer that collects a quorum of them under a party's current policy.
+//! Defines `KeySigner`, which signs with one key, and `PolicySigner`, which collects signatures from a quorum of keys
+//! under a party's current policy.
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Debug};
@@ -25,9 +26,11 @@ use crate::connection::signer::Signer;
 use crate::transaction::key::Key;
 use crate::transaction::prepared::Prepared;
 
-/// After this long without a signature, a spare key is asked as well. An HSM signs within milliseconds.
+/// How long to wait for a key's signature before also asking another key of the policy. An HSM normally signs within
+/// milliseconds.
 const SPARE_KEY_DELAY: Duration = Duration::from_secs(1);
-/// After this long, a read credential is signed under the cached policy, so that local reads work without a leader.
+/// The timeout for rereading the policy before a read credential is signed. After a timeout, the cached policy is used,
+/// so that local reads work without a leader.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One private key: in memory, in an HSM or in a key service. Unlike a [`Signer`], it is not tied to a party.
@@ -55,13 +58,13 @@ pub trait KeySigner: Send + Sync + Debug + 'static {
     }
 }
 
-/// What a [`KeySigner`] is asked to sign.
+/// The content that a [`KeySigner`] is asked to sign.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub enum SigningContent<'a> {
-    /// A transaction, on behalf of this party, under this policy or with the founding key.
+    /// A transaction to sign on behalf of the given party. The policy id is `None` if the founding key signs.
     Transaction(Party, Option<PolicyId>, &'a Prepared),
-    /// A read credential, under this policy or with the founding key.
+    /// A read credential to sign. The policy id is `None` if the founding key signs.
     ReadCredential(Option<PolicyId>, &'a UnsignedPass),
     /// A policy change.
     PolicyChange(&'a PolicyChange),
@@ -112,22 +115,23 @@ pub(crate) async fn sign_checked(
     Err(Problem::new(ProblemKind::Forbidden, message))
 }
 
-/// Signs for a party under its current policy, or with its founding key while it has none.
+/// Signs for a party under its current signing policy, or with its founding key if the party has no policy.
 ///
-/// The signer may hold more keys than it needs, such as the old and the new key of a rotation. It uses those that the policy
-/// names, and skips keys that fail or hang. It caches the policy, and reads it again when it is asked to sign a transaction that
-/// the party has already signed. Accounts and strategies do that when the ledger refuses a signature.
+/// The signer may hold more keys than it needs, such as the old and new keys of a rotation. It uses only the keys that
+/// the policy lists, and skips keys that fail or hang. The policy is cached, and is reread when the signer is asked to
+/// sign an already signed transaction. Accounts and strategies make such a request when the ledger refuses a signature.
 #[derive(Clone)]
 pub struct PolicySigner {
     client: Client,
     party: Party,
-    /// The signer's keys, with those that signed most recently first.
+    /// The signer's keys, ordered so that the most recently used keys come first.
     keys: Arc<Mutex<Vec<Arc<dyn KeySigner>>>>,
     has_read_policy: Arc<AtomicBool>,
 }
 
 impl PolicySigner {
-    /// A signer with these keys. It reads the policy on first use.
+    /// Creates a signer for `party` with the given keys. The signer reads the party's policy from the ledger on first
+    /// use.
     #[must_use]
     pub fn new(client: &Client, party: Party, mut keys: Vec<Arc<dyn KeySigner>>) -> Self {
         let mut seen = BTreeSet::new();
@@ -161,7 +165,7 @@ impl PolicySigner {
         self.keys.lock().iter().filter(|key| is_usable(key.public_key())).cloned().collect()
     }
 
-    /// The spend keys, and how many of them must sign.
+    /// Returns the signer's keys that the policy allows to sign transactions, and the number of signatures required.
     fn spend_keys(&self, state: Option<&PolicyState>) -> Result<(Vec<Arc<dyn KeySigner>>, usize), Problem> {
         let keys = self.keys_with_role(state, |state, key| state.policy.spend.keys.contains(key));
         let (held, needed) = (keys.len(), state.map_or(1, |state| usize::from(state.policy.spend.threshold)));
@@ -203,14 +207,15 @@ impl PolicySigner {
 
     async fn credential(&self, content: UnsignedPass) -> Result<ReadCredential, Problem> {
         if self.knows_policy() {
-            // if the cached policy is outdated, the node refuses the credential, and the client asks again
+            // Ignore a failed refresh. If the cached policy is outdated, the node refuses the credential, and the
+            // client requests a new credential.
             let _refreshed = timeout(REFRESH_TIMEOUT, self.refresh()).await;
         } else {
             self.refresh().await?;
         }
         let state = self.client.known_policy(&self.party);
         let mut keys = self.keys_with_role(state.as_deref(), |state, key| state.policy.may_read(key));
-        // admin keys come last, because their tokens may need a login that nothing else requires
+        // Try admin keys last, because their HSM tokens may need a login that nothing else requires.
         keys.sort_by_key(|key| state.as_ref().is_some_and(|state| !is_operating_key(&state.policy, &key.public_key())));
         if keys.is_empty() {
             return Err(retired_keys_error(
@@ -231,7 +236,8 @@ impl PolicySigner {
         Ok(ReadCredential::new(content, state.id, key, signature))
     }
 
-    /// Collects `needed` signatures concurrently. Fails with the problem of the key that makes the quorum unreachable.
+    /// Collects `needed` signatures from `keys` concurrently. If so many keys fail that the quorum cannot be reached,
+    /// returns the last key's error.
     async fn collect_signatures(
         &self,
         keys: &[Arc<dyn KeySigner>],
@@ -259,7 +265,7 @@ impl PolicySigner {
     }
 }
 
-/// Whether the key has a role in daily use, as opposed to only administering or recovering the party.
+/// Returns whether the policy lists the key for spending or reading, rather than only for administration or recovery.
 pub(crate) fn is_operating_key(policy: &ledger::policy::Policy, key: &PublicKey) -> bool {
     policy.spend.keys.contains(key) || policy.readers.contains(key)
 }

@@ -20,7 +20,7 @@ pub(super) struct InFlightSubmission {
     is_sent: bool,
     may_have_executed: bool,
     last_problem: Option<Problem>,
-    // counts towards the limit on open submissions until dropped
+    // A permit that counts this submission towards the submitter's `open_max` limit until it is dropped.
     _permit: OwnedSemaphorePermit,
 }
 
@@ -44,7 +44,8 @@ impl InFlightSubmission {
     }
 }
 
-/// A pipeline's in-flight submissions, by tag. Invariant: each tag is in `waiting`, in `deferred`, or marked as sent.
+/// A pipeline's in-flight submissions, keyed by tag (the id that matches a response to its submission). Each submission
+/// is either ready to send, scheduled for a retry, or sent.
 #[derive(Debug, Default)]
 pub(super) struct InFlightSubmissions {
     next_tag: u64,
@@ -113,7 +114,7 @@ impl InFlightSubmissions {
     pub(super) fn complete(&mut self, tag: u64, outcomes: impl FnOnce(&SignedSubmission) -> Vec<Outcome>) {
         if let Some(in_flight) = self.remove(tag) {
             let outcomes = outcomes(&in_flight.submission);
-            // the caller may have dropped its receiver
+            // Ignore a send error, because the caller may have dropped its receiver.
             let _received = in_flight.reply.send(outcomes);
         }
     }
@@ -127,7 +128,7 @@ impl InFlightSubmissions {
         }
     }
 
-    /// Schedules a submission to be resent at `due`.
+    /// Schedules a submission to be resent at the given time.
     pub(super) fn defer(&mut self, tag: u64, due: Instant, problem: Problem, may_have_executed: bool) {
         if let Some(in_flight) = self.by_tag.get_mut(&tag).filter(|in_flight| in_flight.is_sent) {
             in_flight.is_sent = false;
@@ -151,7 +152,8 @@ impl InFlightSubmissions {
         self.waiting = waiting.into_iter().collect();
     }
 
-    /// Records why nothing can be sent. Submissions that time out in the meantime fail with this error.
+    /// Records a connection error on every in-flight submission. A submission that reaches its deadline fails with its
+    /// last recorded error.
     pub(super) fn set_last_problem(&mut self, problem: &Problem) {
         for in_flight in self.by_tag.values_mut() {
             in_flight.last_problem = Some(problem.clone());

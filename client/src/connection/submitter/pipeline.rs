@@ -21,15 +21,17 @@ use crate::connection::client::{
 
 /// The maximum number of submissions taken from the queue at once.
 const DEQUEUE_MAX: usize = 1_024;
-/// After this many attempts with an unknown outcome, try another node.
+/// The number of attempts after which a submission with an unknown outcome makes the pipeline fail over to another
+/// node.
 const ATTEMPTS_PER_NODE: u32 = 3;
-/// The lowest value to which overload can reduce the limit on in-flight submissions: one small bundle.
+/// The minimum value of the adaptive limit on in-flight submissions, which shrinks when a node is overloaded. It
+/// corresponds to one small bundle.
 const IN_FLIGHT_MIN: usize = 64;
-/// The most open submissions that count as light load. A busier pipeline fills bundles by itself, so it does not switch
-/// to the leader, which spreads the work over the nodes.
+/// The maximum number of in-flight submissions at which a pipeline is lightly loaded, and may switch to the leader for
+/// lower latency. A busier pipeline fills bundles by itself, and stays on its node to spread the load.
 const LIGHT_LOAD_SUBMISSIONS_MAX: usize = 64;
-/// How long a pipeline that switched to the nearby leader waits for a response before failing over. This is shorter
-/// than an election, so a follower can forward to the next leader as soon as there is one.
+/// How long a pipeline that has switched to the leader waits for a response before failing over. The timeout is shorter
+/// than an election, so the pipeline is already connected to a follower when the next leader is elected.
 const LEADER_SILENCE_MAX: Duration = Duration::from_millis(500);
 
 /// Runs the pipeline until the queue is closed and every submission has an outcome.
@@ -62,36 +64,37 @@ pub(super) async fn run(
         let due = pipeline.next_due();
         let wants_to_send = pipeline.wants_to_send();
         tokio::select! {
-            // cancel safe: `recv_many` removes submissions only when it returns
+            // This branch is cancel safe, because `recv_many` removes submissions from the queue only when it returns.
             count = queue.recv_many(&mut arrivals, DEQUEUE_MAX), if accepting => {
                 accepting = count > 0;
                 arrivals.drain(..).for_each(|entry| pipeline.in_flight.admit(entry));
             }
-            // cancel safe: `link` owns the connection attempt
+            // This branch is cancel safe, because a pending connection attempt is stored in the pipeline.
             event = pipeline.link.next_event(wants_to_send) => {
                 if matches!(event, LinkEvent::Writable) {
                     collect_arrivals(&mut queue, &mut pipeline.in_flight).await;
                 }
                 pipeline.handle_event(event);
             }
-            // cancel safe: the pipeline owns the search
+            // This branch is cancel safe, because the future that searches for a faster endpoint is stored in the
+            // pipeline.
             Some(found) = OptionFuture::from(pipeline.search.as_mut()) => {
                 (pipeline.search, pipeline.next_link) = (None, found);
             }
-            // cancel safe: the next iteration handles whichever timers are due
+            // This branch is cancel safe, because the next loop iteration handles all expired timers.
             () = sleep_until_due(due) => {}
         }
     }
 }
 
-/// Yields to callers that are about to submit, because a message with many submissions costs little more than a message
-/// with one.
+/// Yields to the runtime and then drains the queue, so that concurrent callers' submissions share the next message. A
+/// message with many submissions costs little more than a message with a single submission.
 async fn collect_arrivals(
     queue: &mut mpsc::UnboundedReceiver<InFlightSubmission>,
     in_flight: &mut InFlightSubmissions,
 ) {
-    // Yield twice. The first submission to arrive wakes this task, which ends the first yield early. That consumes the
-    // waker, so the second yield runs in full.
+    // Yield twice, so that other tasks have time to enqueue submissions. The first yield ends as soon as one submission
+    // wakes this task. That consumes the waker, so the second yield is not cut short.
     for _ in 0..2 {
         yield_now().await;
         if queue.is_empty() {
@@ -110,7 +113,7 @@ async fn sleep_until_due(due: Option<Instant>) {
     }
 }
 
-/// The connection to a node.
+/// The state of the pipeline's connection to a node.
 enum Link {
     /// No connection is needed.
     Idle,
@@ -119,7 +122,7 @@ enum Link {
     Open(BatchStream),
 }
 
-/// An event on the link.
+/// An event on the pipeline's connection to a node.
 enum LinkEvent {
     Connected(Result<BatchStream, Problem>),
     /// The outgoing channel has room for a message.
@@ -156,11 +159,12 @@ struct Pipeline {
     options: SubmitterOptions,
     in_flight: InFlightSubmissions,
     link: Link,
-    /// The position of the endpoint that the link leads to.
+    /// The position, in the client's endpoint rotation, of the endpoint that the pipeline is connected to.
     endpoint: usize,
-    /// Failures since the last definite outcome.
+    /// The number of connection failures since the pipeline last received a definite outcome. It determines the
+    /// reconnection backoff.
     failures: u32,
-    /// Nothing is sent before this time.
+    /// The time until which sending is paused because the node is overloaded.
     paused_until: Instant,
     /// The current limit on in-flight submissions. It is halved when the node is overloaded, and grows by one with each
     /// outcome.
@@ -170,10 +174,10 @@ struct Pipeline {
     /// The running search for a faster endpoint.
     search: Option<BoxFuture<'static, Option<(FasterEndpoint, BatchStream)>>>,
     search_due: Instant,
-    /// A faster endpoint and a stream to it. The stream replaces the current link once no responses are outstanding
-    /// there.
+    /// A faster endpoint and an open stream to it. The pipeline switches to this stream once the current connection has
+    /// no outstanding responses.
     next_link: Option<(FasterEndpoint, BatchStream)>,
-    /// Whether the link leads to a node that was chosen as the leader.
+    /// Whether the pipeline switched to its current node because that node was the leader.
     is_on_leader: bool,
 }
 
@@ -194,8 +198,9 @@ impl Pipeline {
         if self.is_on_leader { longest.min(LEADER_SILENCE_MAX) } else { longest }
     }
 
-    /// Starts a search for a faster endpoint if one is due. Called when responses arrive. Slow responses cause no
-    /// switch within a region, because the pipeline would fail over from an equally slow leader.
+    /// Starts a search for a faster endpoint if the search interval has elapsed. Called when a response arrives. While
+    /// responses are slow, the pipeline does not switch to a leader in the same region, because that leader would be
+    /// equally slow and trigger a failover.
     fn search_if_due(&mut self) {
         let is_light_load =
             self.in_flight.len() <= LIGHT_LOAD_SUBMISSIONS_MAX && self.silent_since.elapsed() < LEADER_SILENCE_MAX / 4;
@@ -213,8 +218,8 @@ impl Pipeline {
     }
 
     fn switch_link_if_drained(&mut self) {
-        // a follower may not have applied the last submission yet, so switch local reads to it only with the next
-        // submission
+        // Delay a switch to a possible follower until there is another submission to send. The client's local reads
+        // also move to the new node, which may not have applied the previous submission yet.
         let in_flight = &self.in_flight;
         let next = self
             .next_link
@@ -262,7 +267,7 @@ impl Pipeline {
 
     fn send(&mut self) {
         let Link::Open(stream) = &self.link else { return };
-        // only this task sends on the stream, so the channel still has capacity
+        // Reserve a slot in the outgoing channel. The channel still has capacity, because only this task sends on it.
         let Ok(permit) = stream.outgoing.try_reserve() else { return };
         if self.in_flight.sent_count() == 0 {
             self.silent_since = Instant::now();
@@ -306,7 +311,8 @@ impl Pipeline {
         if problem.retry() == Retry::Later {
             self.slow_down(due);
         }
-        // one bundle with an unknown outcome says little about the node
+        // Fail over after an unknown outcome only if it happens repeatedly, because a single unknown outcome does not
+        // show that the node is faulty.
         let should_fail_over =
             problem.retry() == Retry::Elsewhere && (!may_have_executed || attempts >= ATTEMPTS_PER_NODE);
         self.in_flight.defer(tag, due, problem.clone(), may_have_executed);
@@ -323,7 +329,8 @@ impl Pipeline {
         self.paused_until = self.paused_until.max(due);
     }
 
-    /// Drops the link and connects to the next endpoint.
+    /// Drops the connection, and reconnects after a backoff. Fails over to the next endpoint unless the node only asked
+    /// the client to retry later.
     fn reconnect(&mut self, problem: Problem) {
         tracing::debug!(%problem, open = self.in_flight.sent_count(), "the pipeline switches to another node");
         (self.search, self.next_link, self.is_on_leader) = (None, None, false);

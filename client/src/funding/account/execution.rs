@@ -1,4 +1,5 @@
-//! Executes an operation: claims inputs, builds, signs and submits, and rebuilds the transaction where that is safe.
+//! Executes an account's operation: reserves its inputs, then builds, signs and submits the transaction, and rebuilds
+//! the transaction when that is safe.
 
 use std::time::Duration;
 
@@ -17,15 +18,16 @@ use crate::transaction::builder::TransactionBuilder;
 use crate::transaction::outcome::{Outcome, SignedSubmission, spent_input};
 use crate::transaction::prepared::Prepared;
 
-/// How long an operation waits at most for the wallet to show its effects.
+/// The maximum time that an operation waits, after its outcome is known, for the wallet to reflect the transaction.
 const WALLET_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The party's own inputs of an operation, which are claimed again for each attempt.
+/// The inputs that an operation needs from the party's wallet. They are reserved again for each attempt.
 #[derive(Clone, Copy)]
 pub(super) enum RequiredInputs<'a> {
-    /// Positions that hold at least these quantities, in a transaction with this many other inputs.
+    /// Any positions that cover the given quantity of each asset. The `usize` is the number of other inputs in the
+    /// transaction.
     Funds(&'a [(AssetType, Quantity)], usize),
-    /// Exactly these outputs.
+    /// Specific outputs that the transaction must consume.
     Outputs(&'a [LiveOutput]),
 }
 
@@ -33,11 +35,11 @@ impl RequiredInputs<'_> {
     pub(super) const NOTHING: Self = Self::Outputs(&[]);
 }
 
-/// Builds a transaction, or an atomic group, from an empty transaction and the claimed inputs.
+/// A callback that builds a transaction or an atomic group from an empty transaction builder and the reserved inputs.
 type BuildFn<'a> = dyn FnMut(&mut TransactionBuilder, &[LiveOutput]) -> Result<Vec<Prepared>, BuildFault> + Send + 'a;
 
 impl Account {
-    /// Like [`Self::run`], for an operation that uses the account's reference as an idempotency key.
+    /// Executes an operation like [`Self::run`], using the account's settlement reference as an idempotency key.
     pub(super) async fn run_idempotent(
         &self,
         needs: RequiredInputs<'_>,
@@ -47,7 +49,8 @@ impl Account {
         self.check_for_repeat(self.run(needs, build).await, terms).await
     }
 
-    /// Replaces a failure by rejection 214 or 213 if the operation has already been executed.
+    /// Checks whether a failed operation had already been executed. If so, replaces the failure with the rejection
+    /// `NoteRepeated` (214) or `TermsSettled` (213).
     pub(super) async fn check_for_repeat(
         &self,
         result: Result<Outcome, AccountFault>,
@@ -66,8 +69,9 @@ impl Account {
         repeat.map_or(result, |rejection| Ok(Outcome::Rejected { rejection, record: None }))
     }
 
-    /// Claims inputs, then builds, signs and submits a transaction. Retries if another transaction spent an input, or
-    /// if [`Rebuilds`] requires a rebuild. At the client's deadline, returns the last rejection.
+    /// Reserves inputs, then builds, signs and submits a transaction. Retries if another transaction spent an input
+    /// first, or if the transaction's expiry or head was outdated. At the client's deadline, returns the last
+    /// rejection.
     pub(super) async fn run(
         &self,
         needs: RequiredInputs<'_>,
@@ -88,7 +92,8 @@ impl Account {
             let lost_race =
                 matches!(needs, RequiredInputs::Funds(..)) && inputs.iter().any(|input| Some(input.id) == lost);
             let was_outdated = rebuilds.should_rebuild(&self.client, &outcome);
-            // accounts that compete for one position succeed sooner if they do not all retry at the same time
+            // Pause with jitter if another transaction spent an input first, so that competing accounts do not all
+            // retry at the same time.
             let pause = if lost_race { self.client.jittered_pause(rounds) } else { Duration::ZERO };
             if !(lost_race || was_outdated) || Instant::now() + pause >= deadline {
                 return Ok(outcome);
@@ -120,12 +125,14 @@ impl Account {
             member.check_size()?;
             signed.push(member);
         }
-        // a signer that only collects transactions for signing elsewhere must see the whole group
+        // Check for missing signatures only after the signer has seen every transaction. A signer that records
+        // transactions for offline signing needs the whole atomic group.
         let signed = signed.into_iter().map(Prepared::finish).collect::<Result<Vec<_>, _>>()?;
         Ok(SignedSubmission::from_transactions(&signed))
     }
 
-    /// Submits in a separate task, so that the claims last until the outcome even if the caller stops waiting.
+    /// Submits in a separate task, so that the inputs stay reserved until the outcome is known, even if the caller
+    /// stops waiting.
     pub(super) async fn submit(&self, submission: SignedSubmission, claims: Vec<Claim>) -> Outcome {
         let (Self { client, wallet, signer, queues, .. }, sent) = (self.clone(), submission.clone());
         let task = seams::tasks::spawn(Parent::current().carry(async move {
@@ -133,7 +140,8 @@ impl Account {
             let outcome = client.reauthorize_group(sent, &[signer], outcome).await;
             client.learn_time(&outcome);
             if let Outcome::Committed { record, .. } | Outcome::Rejected { record: Some(record), .. } = &outcome {
-                // the outcome is final, so a lagging wallet must not delay it for long
+                // Wait for the wallet to reflect the transaction, but only briefly, because the outcome is already
+                // final.
                 let synced = wallet.wait_until_size(&client, record.sequence.plus(1));
                 let _synced = timeout(WALLET_SYNC_TIMEOUT, synced).await;
             }

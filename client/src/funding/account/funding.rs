@@ -1,4 +1,5 @@
-//! Claims the positions for an operation. Waits for concurrent operations and for the wallet, and merges where necessary.
+//! Reserves the positions that fund an account's operation. Waits for concurrent operations to release positions and
+//! for the wallet to catch up, and merges positions when necessary.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,10 +22,11 @@ use crate::transaction::build_fault::BuildFault;
 use crate::transaction::faults::Shortage;
 use crate::transaction::outcome::Outcome;
 
-/// How often the first waiting operation checks for funds that arrived, or were released outside this account.
+/// How often an operation that is waiting for funds checks for positions that were received, or released by another
+/// user of the wallet.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The operations of an account that wait for positions.
+/// Per-asset queues in which an account's operations wait for positions to become free.
 #[derive(Debug, Default)]
 pub(super) struct FundsQueues {
     /// A FIFO lock for each contended asset. Its value is a deadline that restarts whenever the queue advances, so that an
@@ -40,7 +42,7 @@ impl FundsQueues {
     }
 }
 
-/// The asset that keeps an operation from being funded now.
+/// The reason why an operation cannot be funded yet: the asset, the required quantity and the kind of shortage.
 struct FundingShortfall {
     asset: AssetType,
     required: Quantity,
@@ -48,7 +50,8 @@ struct FundingShortfall {
 }
 
 impl Account {
-    /// Claims at most `inputs_max` positions that cover `funds`. Extends `deadline` while waiting or merging makes progress.
+    /// Reserves at most `inputs_max` positions that cover `funds`. Extends `deadline` while waiting or merging makes
+    /// progress.
     #[compiled_once]
     pub(super) async fn claim_funds(
         &self,
@@ -93,7 +96,7 @@ impl Account {
         }
     }
 
-    /// Claims the funds of all assets, or of none.
+    /// Reserves positions for every asset in `funds`, without waiting. Reserves nothing if any asset cannot be covered.
     fn select(&self, funds: &[(AssetType, Quantity)], inputs_max: usize) -> Result<Vec<Claim>, FundingShortfall> {
         let fragmented = |(asset, required)| FundingShortfall {
             asset,
@@ -119,7 +122,8 @@ impl Account {
         positions.iter().map(units).fold(0, i128::saturating_add) >= required.minor_units()
     }
 
-    /// Merges the largest free positions towards a single one that covers `required`. Returns whether the merge committed.
+    /// Submits one transaction that merges the largest free positions, so that `required` can be paid with fewer
+    /// inputs. Returns whether the merge committed.
     async fn consolidate(&self, asset: AssetType, required: Quantity) -> Result<bool, AccountFault> {
         let mut transaction = self.client.begin().await?;
         let positions = self.wallet.positions(&self.party(), &asset).into_iter().rev();
@@ -132,7 +136,8 @@ impl Account {
         merge.add_to(&mut transaction);
         match self.submit(self.sign(vec![transaction.prepare()?]).await?, vec![claim]).await {
             Outcome::Committed { .. } => Ok(true),
-            // the caller's deadline limits the attempts
+            // Let the caller retry a merge whose expiry or head was outdated. The caller's deadline limits the number
+            // of attempts.
             outcome if Rebuilds::default().should_rebuild(&self.client, &outcome) => Ok(false),
             Outcome::Refused { problem } => Err(problem.into()),
             Outcome::Rejected { .. } | Outcome::Unknown { .. } => Ok(false),

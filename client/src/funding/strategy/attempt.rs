@@ -1,4 +1,4 @@
-//! One transaction of a strategy: builds it, signs it, sends it, and interprets its outcome.
+//! Builds, signs and submits one transaction of a strategy, and interprets its outcome.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,14 +40,14 @@ pub(super) struct TransactionSender {
     pub(super) metrics: SharedMetrics,
 }
 
-/// A transaction to be built.
+/// The inputs, requests and outputs from which a strategy builds one transaction.
 #[derive(Debug, Default)]
 pub(super) struct TransactionDraft {
-    /// The positions to consume, which are already claimed.
+    /// The positions to consume, which are already reserved for this transaction.
     pub(super) claim: Vec<LiveOutput>,
-    /// The grants to use.
+    /// The grants that allow the transaction to create negative positions.
     pub(super) grants: Vec<LiveOutput>,
-    /// The requests to carry out.
+    /// The requests that the transaction executes.
     pub(super) items: Vec<PendingRequest>,
     /// Positions to create for the party itself, in addition to its change.
     pub(super) split_outputs: Vec<(AssetType, Quantity)>,
@@ -55,16 +55,17 @@ pub(super) struct TransactionDraft {
     pub(super) expired: Vec<LiveOutput>,
     /// A guard that holds the committed transaction in the outbox until every request has received its result.
     pub(super) delivery: Option<PendingDelivery>,
-    /// When the transaction committed.
+    /// The log time at which the transaction committed, or `None` until then.
     pub(super) log_time: Option<LogTime>,
-    /// Whether the claim is reserved for a swap offer, which other requests can overtake.
+    /// Whether the positions are reserved for a swap offer. Requests that need these positions are set aside until the
+    /// offer closes, so that other requests can proceed.
     pub(super) is_offer: bool,
-    /// Set for a funds reservation. Dropping the draft closes this channel, which tells the reservation's holder that
-    /// the strategy's funds reflect the result.
+    /// A channel that closes when this draft is dropped, to tell the task that reserved the funds that the strategy has
+    /// applied the transaction's result. `None` unless the funds are reserved for another task's transaction.
     pub(super) applied_signal: Option<oneshot::Sender<()>>,
 }
 
-/// The result of a transaction, as far as it matters to its strategy.
+/// The result of one transaction, classified by how its strategy must react.
 #[derive(Debug)]
 pub(super) enum AttemptResult {
     /// The transaction committed, and created `own_positions` for the strategy's party.
@@ -75,9 +76,10 @@ pub(super) enum AttemptResult {
         locked: Vec<LiveOutput>,
         own_positions: Vec<LiveOutput>,
     },
-    /// Another transaction spent one of the claimed positions first.
+    /// Another transaction spent one of this transaction's input positions first.
     LostRace(OutputId, Rejection),
-    /// One request cannot be carried out: its terms have settled, its reference is used, or an allocation that it needs is gone or has expired.
+    /// The request at this index caused the rejection: its terms have already settled, its reference is already used,
+    /// or one of its allocations is spent, unknown or expired.
     ItemFailed(usize, Rejection),
     /// The transaction failed for a reason that cannot be attributed to a single request.
     Failed(Unsettled),
@@ -100,14 +102,15 @@ impl TransactionSender {
         Ok(signed)
     }
 
-    /// Reads the party's unspent outputs of the assets in scope. Each output was unspent at some point during the read.
+    /// Reads the party's unspent outputs of the assets that this strategy manages. The result is not a consistent
+    /// snapshot: each output was unspent at some point during the read.
     pub(super) async fn read_unspent_outputs(&self) -> Result<Vec<LiveOutput>, Problem> {
         let mut outputs = self.client.all_holdings(&self.party()).await?;
         outputs.retain(|output| self.owner.assets.contains(&output.contract.asset()));
         Ok(outputs)
     }
 
-    /// Returns the request if the ledger may still carry it out. Otherwise, fails it as expired.
+    /// Fails the request if one of its allocations has expired. Otherwise, returns the request unchanged.
     pub(super) fn fail_if_expired(&self, item: PendingRequest) -> Option<PendingRequest> {
         let Some(rejection) = item.request.expiry_rejection(self.client.time_lower_bound()) else { return Some(item) };
         self.metrics.lock().failed += 1;
@@ -125,8 +128,8 @@ impl TransactionSender {
         unspent.iter().filter(expired).copied().collect()
     }
 
-    /// Groups expired allocations into refund transactions. To separate counterparties, they are grouped by terms,
-    /// because an allocation does not identify its counterparties.
+    /// Divides expired allocations among refund transactions. If counterparties must not share a transaction, the
+    /// allocations are grouped by their terms, because an allocation does not record its counterparties.
     pub(super) fn group_refunds(&self, mut expired: Vec<LiveOutput>) -> Vec<Vec<LiveOutput>> {
         let separates = self.client.separates_counterparties();
         let terms = |output: &LiveOutput| match output.contract {
@@ -171,7 +174,8 @@ impl TransactionSender {
         }
     }
 
-    /// Builds and sends the transaction, and waits for its outcome. Rebuilds it if its validity or its head is outdated.
+    /// Builds and submits the transaction, and waits for its outcome. Rebuilds the transaction if its expiry time, or
+    /// the ledger head that it includes, is outdated.
     pub(super) async fn execute(self: Arc<Self>, mut draft: TransactionDraft) -> (TransactionDraft, AttemptResult) {
         let mut rebuilds = Rebuilds::default();
         loop {
@@ -237,8 +241,9 @@ impl TransactionSender {
         }
     }
 
-    /// As [`Self::send`], for a transaction that these signers have signed. If a policy refuses it and they cannot sign it again,
-    /// returns at once, and the caller must call [`Self::await_other_signer`].
+    /// Submits a transaction like [`Self::send`], and signs it again with `signers` after a policy change. If they
+    /// cannot supply valid signatures, returns without waiting, and the caller must then call
+    /// [`Self::await_other_signer`].
     pub(super) async fn send_with_signers(
         &self,
         signers: &[Arc<dyn Signer>],
@@ -269,7 +274,8 @@ impl TransactionSender {
             match &outcome {
                 Outcome::Committed { .. } => delivery = Some(outbox.remove_after_delivery(&stored.id(), waiters)),
                 Outcome::Rejected { .. } if !outcome.is_unauthorised() => outbox.drop_known(&stored.id()),
-                // a later process must not send or sign a transaction that was reported as failed
+                // Remove the transaction durably, so that a restarted process cannot resend or re-sign a transaction
+                // that was reported as failed.
                 Outcome::Rejected { .. } | Outcome::Refused { .. } => {
                     if let Err(fault) = outbox.withdraw(&stored.id()).await {
                         outcome = outbox_failure(&stored, &fault);
@@ -313,7 +319,7 @@ impl TransactionSender {
     pub(super) fn interpret_outcome(&self, draft: &TransactionDraft, body: &Body, outcome: Outcome) -> AttemptResult {
         match outcome {
             Outcome::Committed { record, batch } => {
-                // the outputs of other parties do not matter here
+                // Select the outputs that the strategy tracks: its party's positions and the new allocations.
                 let is_own = |created: &Contract| match created {
                     Contract::Position(held) => held.owner == self.party() && self.owner.assets.contains(&held.asset),
                     Contract::Allocation(_) => true,
@@ -342,8 +348,8 @@ fn outbox_failure(transaction: &SignedTransaction, fault: &OutboxFault) -> Outco
 }
 
 impl TransactionDraft {
-    /// Finds what caused a rejection: a claimed position, a request, or neither. Inputs are in the order in which the
-    /// transaction was built.
+    /// Determines whether a rejection was caused by an input position, by a single request, or by neither. Relies on
+    /// the order in which `build_and_sign` adds the inputs.
     fn attribute_rejection(&self, rejection: Rejection) -> AttemptResult {
         if let Rejection::TermsSettled { terms, .. } = &rejection
             && let Some(item) = self.items.iter().position(|item| item.request.terms().id() == *terms)

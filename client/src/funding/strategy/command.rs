@@ -1,5 +1,5 @@
-//! The `command` strategy. The ledger selects inputs after sequencing, so no request loses a race. In exchange, every
-//! payer must sign, the inputs are not known in advance, and the ledger applies commands serially.
+//! The `command` strategy. The ledger selects inputs after sequencing, so requests never conflict over a position. In
+//! exchange, every payer must sign, the inputs are not known in advance, and the ledger applies commands serially.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -44,7 +44,7 @@ impl CoSigner for SignsAll {
     }
 }
 
-/// Sends each request as a command of its own.
+/// The strategy that sends each request as a separate command, whose inputs the ledger selects.
 #[derive(Debug)]
 pub(super) struct CommandStrategy {
     worker: Arc<CommandWorker>,
@@ -57,7 +57,7 @@ struct CommandWorker {
     co_signer: Arc<dyn CoSigner>,
     limits: Limits,
     retries_max: u32,
-    /// Held by the request that is merging fragmented positions, while other requests wait.
+    /// A lock that allows only one request at a time to merge fragmented positions.
     merge_lock: Mutex<()>,
 }
 
@@ -126,7 +126,7 @@ impl Strategy for CommandStrategy {
         ))
     }
 
-    /// Empty, because the ledger chooses which positions pay.
+    /// Returns an empty map. This strategy does not track positions, because the ledger selects a command's inputs.
     fn stocks(&self) -> BTreeMap<AssetType, Stock> {
         BTreeMap::new()
     }
@@ -199,8 +199,8 @@ impl CommandWorker {
         Ok(self.sender.send(signed, 1).await)
     }
 
-    /// Fixes the cause of a rejection, if this party's funds are in too many positions or in expired proposals. Returns
-    /// whether the same terms may settle now, or an error that names what is missing.
+    /// Tries to fix a rejection for fragmented or insufficient funds, by refunding the party's expired proposals and
+    /// merging its positions. Returns whether to retry, or the shortage if the funds are still insufficient.
     async fn make_payable(&self, terms: &Terms, rejection: &Rejection) -> Result<bool, Shortage> {
         let (Rejection::TooFragmented { party, asset } | Rejection::InsufficientFunds { party, asset, .. }) = rejection
         else {
@@ -227,8 +227,8 @@ impl CommandWorker {
             skip_overflowing(funds.free(asset).filter(|it| quantity_of(it).is_positive()).copied())
                 .take(self.limits.inputs_max)
                 .collect();
-        // with fewer positions every leg can be paid, so the positions must have been merged or spent since the
-        // rejection
+        // Merge only if there are still too many positions for one command. Otherwise, they have been merged or spent
+        // since the rejection, and a retry is enough.
         if claim.len() > 1
             && funds.stock(asset).free_positions > self.limits.command_inputs_max / terms.legs.len().max(1)
         {

@@ -6,16 +6,17 @@ use std::time::Duration;
 
 use super::plan::SplitPlan;
 
-/// The default number of requests per transaction: as many as one transaction holds in the slow-ledger cost model.
+/// The default maximum number of requests per transaction. It equals the limit on settlements per transaction in
+/// `CostModel::SLOW_LEDGER`.
 const DEFAULT_BATCH_SIZE: usize = 50;
-/// The default time that the first request of a batch waits for more requests. A busy ledger needs this long to fill
-/// batches. On an idle ledger, the shorter limit of half the transaction latency applies instead.
+/// The default time that the first request of a batch waits for more requests, which is long enough to fill batches on
+/// a busy ledger. On an idle ledger, the wait is shorter, because it is capped at half the transaction latency.
 const DEFAULT_LINGER: Duration = Duration::from_millis(10);
-/// How long requests are gathered into a burst before it is planned.
+/// The default time for which the `split` strategy collects requests before it plans how to settle them.
 const DEFAULT_GATHER_TIME: Duration = Duration::from_millis(20);
-/// The default number of positions in a pool.
+/// The default number of positions that the `shards` and `p99` strategies maintain for each asset.
 const DEFAULT_POOL_SIZE: usize = 100;
-/// The default number of positions of an asset at which the `bookkeeping` strategy nets them.
+/// The default number of positions of one asset that triggers netting in the `bookkeeping` strategy.
 const DEFAULT_NETTING_THRESHOLD: usize = 100;
 
 /// Selects a strategy. As text: `naive`, `serial`, `batching[:N]`, `per-position[:N]`, `bookkeeping[:N]`, `shards[:S[:N]]`,
@@ -35,7 +36,8 @@ pub enum StrategyConfig {
         /// latency.
         linger: Duration,
     },
-    /// As [`Self::Batching`], but each asset has its own batches. Using an asset merges all its positions.
+    /// Combines requests like [`Self::Batching`], but with a separate queue for each asset. A transaction that spends
+    /// an asset also merges all of that asset's positions.
     PerPosition {
         /// The maximum number of requests in one transaction; 1 disables batching.
         batch: usize,
@@ -43,17 +45,19 @@ pub enum StrategyConfig {
         /// latency.
         linger: Duration,
     },
-    /// Pays by negative positions under a grant, so that no request waits for funds. They are netted in the background.
+    /// Pays by creating negative positions under an issuer's grant, so that no request waits for funds. Negative and
+    /// positive positions are netted in the background.
     Bookkeeping {
         /// The maximum number of requests in one transaction.
         batch: usize,
         /// The maximum time that a batch's first request waits for more requests. Capped at half the recent transaction
         /// latency.
         linger: Duration,
-        /// The positions of an asset are netted once there are this many.
+        /// The number of positions of one asset that triggers netting of its negative and positive positions.
         net_at: usize,
     },
-    /// Keeps about `target` positions. Each is used by one transaction at a time.
+    /// Divides each asset into a pool of about `target` positions (shards), so that transactions can run concurrently.
+    /// Each position is used by one transaction at a time.
     Shards {
         /// The number of positions to maintain in the pool.
         target: usize,
@@ -63,9 +67,10 @@ pub enum StrategyConfig {
         /// latency.
         linger: Duration,
     },
-    /// Keeps positions between the 99th percentile of the requests' sizes and twice that, and one large remainder.
+    /// Maintains a pool of positions that each hold one to two times the 99th percentile of the requested amounts. The
+    /// remaining funds stay in one large position.
     P99 {
-        /// The number of positions, including the remainder.
+        /// The number of positions to maintain, including the large position with the remaining funds.
         target: usize,
         /// The maximum number of requests in one transaction.
         batch: usize,
@@ -73,11 +78,12 @@ pub enum StrategyConfig {
         /// latency.
         linger: Duration,
     },
-    /// For bursts: splits the position into a tree of positions, then settles everything in parallel.
+    /// Splits one position into a tree of positions, then settles all requests in parallel. Suited to bursts of
+    /// requests.
     Split {
         /// The shape of the split tree, or `None` to let the planner choose the fastest shape.
         plan: Option<SplitPlan>,
-        /// How long requests are gathered into a burst.
+        /// How long the strategy collects requests before it plans how to settle them.
         gather: Duration,
     },
     /// Sends commands, whose inputs the ledger selects after sequencing. Every payer must sign.

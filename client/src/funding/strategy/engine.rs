@@ -1,12 +1,14 @@
-//! The task behind most strategies: queues of requests, open transactions, and the positions that they use.
+//! The engine: the background task that implements most strategies. It manages request queues, in-flight transactions
+//! and the positions that they use.
 //!
 //! ```text
 //! requests ─► queue (one, or one per asset) ─► pick, claim ─► transaction ─► outcome ─► result
 //!                   ▲                                            │
 //!                   └── retry after a lost race, or a failure ◄──┘
 //! ```
-//! One task owns the queues, and makes each claim in one step. Invariants: every request gets one result; a claim ends with
-//! its transaction; a transaction that failed is never sent again, but built anew with other inputs.
+//! One task owns the queues, and claims (reserves) each transaction's positions atomically. Invariants: every request
+//! gets one result; a claim is released when its transaction finishes; a failed transaction is never resent, but is
+//! rebuilt with other inputs.
 
 mod results;
 mod queues;
@@ -46,11 +48,13 @@ use sharing::AssetUse;
 
 /// The maximum number of requests taken from the channel at once.
 const DEQUEUE_MAX: usize = 1_024;
-/// The minimum batch limit for transactions that spend a pool's large remainder position. There is only one such
-/// position, so requests must share it.
+/// The lower bound on the batch size limit for requests that the `p99` strategy pays from its remainder position (the
+/// one large position outside its pool). Transactions that spend this position cannot run concurrently, so they rely on
+/// batching.
 const REMAINDER_BATCH_SIZE: usize = 50;
 
-/// When to merge free positions of one asset into one. This takes a separate transaction, so requests do not wait for it.
+/// The rule for when to merge an asset's free positions. A merge is a separate transaction, so requests do not wait for
+/// it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct MergePolicy {
     /// The number of free positions at which merging starts.
@@ -59,7 +63,7 @@ pub(super) struct MergePolicy {
     pub(super) retain_largest: usize,
 }
 
-/// The options of an engine.
+/// The batching, concurrency, retry and refresh settings of a strategy's background task.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct EngineOptions {
     /// The maximum number of requests in one transaction.
@@ -71,48 +75,50 @@ pub(super) struct EngineOptions {
     pub(super) open_max: usize,
     /// Whether each asset has a queue of its own.
     pub(super) queue_per_asset: bool,
-    /// When to merge positions; `None` for never.
+    /// The rule for when to merge free positions, or `None` to disable merging.
     pub(super) merging: Option<MergePolicy>,
     /// How many times a request is retried before it fails.
     pub(super) retries_max: u32,
-    /// How long a request waits for claimed positions before it fails.
+    /// How long a request waits for other transactions to release positions, before it fails.
     pub(super) funds_timeout: Duration,
     /// How often the party's outputs are reread to pick up external changes.
     pub(super) refresh_every: Duration,
     pub(super) refresh: RefreshMode,
 }
 
-/// When the periodic reads of the party's outputs happen.
+/// Controls whether a strategy periodically rereads the party's outputs from the ledger even while it is idle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RefreshMode {
-    /// Refresh even while idle, which keeps [`super::Strategy::stocks`] current.
+    /// Rereads the party's outputs even while idle, so that the balances from [`super::Strategy::stocks`] stay current.
     Always,
-    /// While idle, refresh only to refund expired allocations. The next request triggers the skipped refresh.
+    /// Skips the periodic read of the party's outputs while idle, unless an expired allocation needs a refund. The next
+    /// request triggers the skipped read.
     OnDemand,
 }
 
-/// Identifies a queue.
+/// Identifies a request queue by its asset and kind. The asset is `None` if the queue is not specific to one asset.
 type QueueId = (Option<AssetType>, QueueKind);
 
-/// A queue: its waiting requests, and the number of its open transactions.
+/// A FIFO queue of requests that are waiting to be put into transactions.
 #[derive(Debug, Default)]
 struct RequestQueue {
     waiting: VecDeque<PendingRequest>,
     open_transactions: usize,
-    /// Whether the first request waits for an event that will mark the queue dirty. Requests that arrive behind it change nothing.
+    /// Whether the queue's first request is waiting for funds or for a transaction to finish. While it waits, new
+    /// requests do not trigger a dispatch of the queue.
     is_blocked: bool,
-    /// When a transaction of this queue last started or finished. The first request's wait for funds is measured from
-    /// this time, because until then it was waiting for earlier requests.
+    /// The time at which a transaction from this queue last started or finished. The first request's funds timeout
+    /// starts here, so that time spent behind earlier requests does not count.
     last_progress_at: Option<Instant>,
-    /// The time of this queue's entry in the engine's `timers`.
+    /// The time at which this queue is next dispatched. It matches the queue's entry in the engine's `timers`.
     due: Option<Instant>,
 }
 
-/// The purpose of a transaction.
+/// The reason why a strategy sends a transaction or reserves positions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum TransactionPurpose {
     Requests(QueueId),
-    /// Merges or rebalances positions. Only one at a time per asset.
+    /// Merges or rebalances an asset's positions. Each asset has at most one maintenance transaction in flight.
     Maintenance(AssetType),
     /// Refunds expired allocations.
     Refund,
@@ -120,11 +126,12 @@ enum TransactionPurpose {
     Reservation,
 }
 
-/// A transaction that has ended, and how long it took.
+/// The purpose, contents, result and latency of a finished transaction.
 type FinishedAttempt = (TransactionPurpose, TransactionDraft, AttemptResult, Duration);
 type HoldingsTask = JoinHandle<Result<Vec<LiveOutput>, Problem>>;
 
-/// The funds, which only the engine changes and others can read.
+/// A shared handle to the positions that a strategy tracks. Only the strategy's background task modifies them; other
+/// tasks only read them.
 #[derive(Debug, Clone, Default)]
 pub(super) struct SharedFunds(Arc<Mutex<Funds>>);
 
@@ -133,7 +140,7 @@ impl SharedFunds {
         self.0.lock()
     }
 
-    /// The party's positions by asset, summed up.
+    /// Returns the totals of the party's positions for each asset.
     pub(super) fn stocks(&self) -> BTreeMap<AssetType, Stock> {
         self.lock().stocks()
     }
@@ -148,40 +155,44 @@ pub(super) struct Engine {
     queues: BTreeMap<QueueId, RequestQueue>,
     /// The queues to dispatch again because their state has changed. All other queues are blocked or empty.
     dirty_queues: BTreeSet<QueueId>,
-    /// When to check each queue again even if nothing happens to it.
+    /// The time at which each non-empty queue is next dispatched, unless an event triggers a dispatch earlier.
     timers: BTreeSet<(Instant, QueueId)>,
-    /// Blocked queues whose first request needs several assets. It may be waiting for any of them.
+    /// The blocked queues whose first request needs several assets. Each queue is dispatched again when any of those
+    /// assets changes.
     blocked_multi_asset: BTreeSet<QueueId>,
     in_flight: FuturesUnordered<BoxFuture<'static, FinishedAttempt>>,
     /// Tracks the latency of recent transactions, and limits how many may be in flight.
     window: CongestionWindow,
-    /// Requests that wait for a pause or a lookup before they are retried.
+    /// Futures that yield requests to retry, after a backoff delay or a check for duplicate references.
     backing_off: FuturesUnordered<BoxFuture<'static, Vec<PendingRequest>>>,
     /// The assets that requests have paid or received. Only these are merged and rebalanced, because anyone can send
     /// the party other assets.
     used_assets: BTreeMap<AssetType, AssetUse>,
-    /// The assets with a maintenance transaction in flight, each with the queue that is waiting for it, if any.
+    /// The assets that have a merge or split transaction in flight, each with the request queue that is waiting for
+    /// that transaction, if any.
     maintenance: BTreeMap<AssetType, Option<QueueId>>,
-    /// Assets whose last maintenance transaction failed. Maintenance resumes after the next refresh.
+    /// The assets whose last merge or split failed. They are not merged or split again until the holdings are next read
+    /// from the ledger.
     maintenance_suspended: BTreeSet<AssetType>,
-    /// The queue whose first request has priority for each asset, because the request needs several assets or a large
-    /// amount. Later requests yield to that request.
+    /// For each asset, the request queue that has priority for its free positions. Newer requests in other queues wait,
+    /// so that large or multi-asset requests do not starve.
     asset_priority: BTreeMap<AssetType, QueueId>,
     refunds_in_flight: BTreeMap<OutputId, AssetType>,
     refresh: Option<HoldingsTask>,
     refresh_started_at: Instant,
-    /// When the last completed refresh started.
+    /// The start time of the last successful read of the party's holdings from the ledger.
     holdings_as_of: Instant,
-    /// The number of refreshes that have started.
+    /// The number of times that the engine has started to reread the party's holdings from the ledger.
     refresh_count: u64,
-    /// The assets that may have positions unknown to the engine, such as the change from a lost race, each with the
-    /// number of the first refresh that will include them.
+    /// The assets whose cached positions may be incomplete, for example because another process spent a position and
+    /// created change. Each value is the `refresh_count` of the first holdings read that will bring the asset up to
+    /// date.
     stale_assets: BTreeMap<AssetType, u64>,
-    /// Why the last refresh failed, if it did.
+    /// The error from the last read of the party's holdings, or `None` if that read succeeded.
     refresh_error: Option<Problem>,
     next_refresh_at: Instant,
     has_skipped_refresh: bool,
-    /// When the first known allocation of the party expires.
+    /// The earliest expiry time among the party's known allocations.
     next_expiry: Option<LogTime>,
     offered_funds: BTreeMap<AssetType, OfferedFunds>,
 }
@@ -233,7 +244,7 @@ impl Engine {
         Ok(engine)
     }
 
-    /// Runs until no further requests can arrive and all have their results.
+    /// Processes requests until the channel is closed and every request has a result.
     #[compiled_once]
     pub(super) async fn run(mut self, mut requests: mpsc::UnboundedReceiver<PendingRequest>) {
         let mut arrivals = Vec::new();
@@ -241,18 +252,19 @@ impl Engine {
         while accepting || self.has_work() {
             let due = self.dispatch(accepting);
             tokio::select! {
-                // cancel safe: `recv_many` removes requests only when it returns
+                // This branch is cancel safe, because `recv_many` removes requests from the channel only when it
+                // returns.
                 count = requests.recv_many(&mut arrivals, DEQUEUE_MAX), if accepting => {
                     accepting = count > 0;
                     if !accepting {
-                        // no further requests can join a transaction, so stop waiting for them
+                        // The channel is closed, so dispatch partial batches now instead of waiting for more requests.
                         self.mark_all_dirty();
                     }
                     for item in arrivals.drain(..) {
                         self.enqueue(item);
                     }
                 }
-                // cancel safe: unfinished transactions stay in `in_flight`
+                // This branch is cancel safe, because unfinished transactions stay in `in_flight_attempts`.
                 Some((purpose, draft, result, latency)) = self.in_flight.next() => {
                     if let TransactionPurpose::Requests(id) = purpose {
                         let open = self.queues.get(&id).map_or(1, |queue| queue.open_transactions);
@@ -261,19 +273,20 @@ impl Engine {
                     self.finish(purpose, draft, result, latency);
                 }
                 Some(items) = self.backing_off.next() => {
-                    // positions that were read before the pause are probably spent by now
+                    // Mark the requests' assets as stale, because another process has probably spent the cached
+                    // positions during the backoff.
                     items.iter().for_each(|item| self.mark_needed_assets_stale(item));
                     self.requeue(items);
                 }
                 unspent = refresh_result(&mut self.refresh) => self.finish_refresh(unspent),
-                // cancel safe: `dispatch` handles whichever timers are due
+                // This branch is cancel safe, because the next call to `dispatch` handles all expired timers.
                 () = sleep_until(due) => {}
             }
         }
     }
 
-    /// Returns the engine's batching and concurrency limits, or `None` if it does not claim positions and so cannot
-    /// reserve funds.
+    /// Returns the engine's batching and concurrency limits for use by swaps, or `None` for the `naive` strategy, which
+    /// cannot reserve funds.
     pub(super) fn pacing(&self) -> Option<Pacing> {
         let EngineOptions { batch_max, linger, open_max, retries_max, .. } = self.options;
         let open_max = match &self.selector {
@@ -291,7 +304,8 @@ impl Engine {
     }
 
     fn enqueue(&mut self, mut item: PendingRequest) {
-        // the party needs at least one input of its own, unless it pays under a grant
+        // Count one input for the party's own position. The `bookkeeping` strategy needs none, because it pays by
+        // creating a negative position.
         let own_inputs = usize::from(!matches!(self.selector, Selector::Bookkeeping));
         if item.request.allocations().count() + own_inputs > self.limits.inputs_max {
             return self.fail(item, Unsettled::Unsupported("consume this many allocations in one transaction"));
@@ -303,8 +317,8 @@ impl Engine {
             self.begin_refresh();
         }
         if item.arrived_at == self.refresh_started_at {
-            // with a coarse or paused clock, equal timestamps can hide that the refresh started before the request
-            // arrived
+            // Require another read of the holdings. With a coarse or paused clock, the last read may have started
+            // before the request arrived even though the timestamps are equal.
             self.mark_needed_assets_stale(&item);
         }
         let kind = self.selector.queue_for(&item);
@@ -312,21 +326,23 @@ impl Engine {
         let id = self.queue_id(&item);
         let queue = self.queues.entry(id).or_default();
         if kind == QueueKind::Reservations && queue.waiting.is_empty() {
-            // restart the funds timeout: the swap may have waited elsewhere, but not for this party's funds
+            // Start the swap's funds timeout now. The swap may have arrived earlier, but has not yet waited for this
+            // party's funds.
             queue.last_progress_at = Some(Instant::now());
         }
         queue.waiting.push_back(item);
-        // a request behind a blocked request needs no dispatch, except in a sized pool, where it changes the size
-        // estimate
+        // Do not dispatch a blocked queue, because the new request cannot overtake the first. The `p99` strategy is an
+        // exception, because each request changes its estimate of request sizes.
         if !queue.is_blocked || matches!(self.selector, Selector::Sized(_)) {
             self.dirty_queues.insert(id);
         }
     }
 
-    /// Puts requests back at the head of their queues, in the order in which they came.
+    /// Puts requests back at the front of their queues, in their original order.
     fn requeue(&mut self, items: Vec<PendingRequest>) {
         for item in items.into_iter().rev() {
-            // the queue's asset priority belonged to its previous first request
+            // Release the queue's priority access to assets, because it belonged to the request that was previously
+            // first in the queue.
             self.release_asset_priority(self.queue_id(&item));
             self.dirty_queue(&item).waiting.push_front(item);
         }
@@ -348,7 +364,8 @@ impl Engine {
         let started = Instant::now();
         let attempt = async move {
             let (draft, result) = match task.await {
-                // the runtime is shutting down, and cancels this task too
+                // The transaction's task was cancelled because the runtime is shutting down. Wait until the engine's
+                // task is cancelled too.
                 Err(stopped) if stopped.is_cancelled() => std::future::pending().await,
                 ended => ended.expect("a transaction's task does not panic"),
             };

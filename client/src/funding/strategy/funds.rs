@@ -1,7 +1,9 @@
-//! The positions that a strategy can use, free or claimed. A claim is made in one step, all or nothing, before anything is
-//! sent. It ends with its transaction: then the positions are spent or free again.
+//! Tracks a strategy's positions, which are free or claimed (reserved for an in-flight transaction). A transaction
+//! claims all its positions atomically before it is sent. When the transaction finishes, they are either spent or free
+//! again.
 //!
-//! A parked position is left to other processes with the same key. Only [`Funds::stocks`] counts it as free.
+//! A position can also be parked, which means that it is left for other processes with the same key to spend. Only
+//! [`Funds::totals_by_asset`] counts parked positions as free.
 
 use std::collections::btree_map::Values;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -15,8 +17,8 @@ pub(super) use crate::connection::holdings::quantity_of;
 use crate::transaction::faults::Shortage;
 use crate::transaction::total::Total;
 
-/// The number of largest free positions among which one is chosen at random. It is high enough that processes sharing a
-/// key rarely choose the same position.
+/// An input is picked at random from at most this number of an asset's largest free positions. The number is high
+/// enough that processes sharing a key rarely pick the same position.
 const CANDIDATES_MAX: usize = 8;
 
 /// The totals of a party's positions in one asset. A sum beyond the range of [`Quantity`] is capped.
@@ -24,24 +26,25 @@ const CANDIDATES_MAX: usize = 8;
 pub struct Stock {
     /// The sum of the free positions.
     pub free: Quantity,
-    /// The sum of the positions that open transactions may consume.
+    /// The sum of the positions that are reserved for in-flight transactions.
     pub claimed: Quantity,
     /// The number of free positions.
     pub free_positions: usize,
-    /// The number of claimed positions.
+    /// The number of positions that are reserved for in-flight transactions.
     pub claimed_positions: usize,
-    /// The sum of the funds in open proposals, as far as known: the other parties may settle them at any time.
+    /// The sum of the funds locked in open proposals. The value may be out of date, because counterparties can settle a
+    /// proposal at any time.
     pub allocated: Quantity,
 }
 
 impl Stock {
-    /// The number of positions, free and claimed.
+    /// Returns the number of positions, including positions reserved for in-flight transactions.
     #[must_use]
     pub const fn positions(&self) -> usize {
         self.free_positions + self.claimed_positions
     }
 
-    /// The sum of the positions, free and claimed.
+    /// Returns the sum of all positions, including positions reserved for in-flight transactions.
     #[must_use]
     pub fn total(&self) -> Quantity {
         sum(self.free, self.claimed)
@@ -55,17 +58,17 @@ struct AssetFunds {
     claimed: BTreeMap<OutputId, LiveOutput>,
     free_sum: Total,
     claimed_sum: Total,
-    /// Whether another process is spending this asset. If so, positions that a refresh discovers are parked for that
-    /// process.
+    /// Whether another process with the same key is spending this asset. If so, newly discovered positions are left for
+    /// that process.
     is_shared: bool,
     /// The position most recently set aside as a spare for other processes with the same key.
     spare: Option<PositionKey>,
-    /// Whether a request has had to wait since the spare was set aside. If so, the pool grows by one position to
-    /// replace the spare.
+    /// Whether to create an extra position to replace the spare position that was left for other processes. Set once a
+    /// request has had to wait for funds.
     should_replace_spare: bool,
 }
 
-/// Orders positions by ascending quantity.
+/// A sort key that orders positions by ascending quantity.
 type PositionKey = (Quantity, OutputId);
 
 fn key_of(position: &LiveOutput) -> PositionKey {
@@ -76,18 +79,20 @@ fn key_of(position: &LiveOutput) -> PositionKey {
 #[derive(Debug, Default)]
 pub(super) struct Funds {
     assets: BTreeMap<AssetType, AssetFunds>,
-    /// The asset and quantity of each free position, which are its keys in `assets`.
+    /// The asset and quantity of each free position, used to find the position by its id.
     free: HashMap<OutputId, (AssetType, Quantity)>,
-    /// The asset of each claimed position.
+    /// The asset of each position that is reserved for an in-flight transaction.
     claimed: HashMap<OutputId, AssetType>,
     allocated: AllocatedFunds,
     grants: BTreeMap<AssetType, LiveOutput>,
     refresh: Option<PendingRefresh>,
 }
 
-/// The funds locked in the party's proposals. Other parties settle proposals without notice, so a busy party may have
-/// half a million entries here, and almost none after the next refresh. The entries are therefore in a B-tree, which
-/// grows without pauses, and each refresh replaces the whole tree.
+/// The funds locked in the party's open proposals.
+///
+/// Settled proposals are noticed only when the holdings are reread, so a busy party can accumulate half a million
+/// entries between reads. The entries are stored in a B-tree, which grows without pauses for rehashing, and each read
+/// replaces the whole tree.
 #[derive(Debug, Default)]
 struct AllocatedFunds {
     outputs: BTreeMap<OutputId, (AssetType, Quantity)>,
@@ -112,19 +117,22 @@ impl AllocatedFunds {
     }
 }
 
-/// A refresh from the ledger that is in progress.
+/// The state that is needed to merge an in-progress read of the party's holdings with the changes made since the read
+/// started.
 #[derive(Debug)]
 struct PendingRefresh {
-    /// The positions that were free or parked when the refresh started.
+    /// The ids of the positions that were not reserved for any transaction when the read of the holdings started.
     free: BTreeSet<OutputId>,
-    /// The allocations that existed when the refresh started and have not been consumed since.
+    /// The allocations that existed when the read of the party's holdings started, and have not been consumed since.
     allocated: AllocatedFunds,
-    /// The outputs consumed since the refresh started, which its result may still include.
+    /// The ids of the outputs consumed since the read of the party's holdings started. The read may still report them
+    /// as unspent.
     consumed: BTreeSet<OutputId>,
 }
 
 impl Funds {
-    /// Adds an unspent output, unless it is already known. A parked position becomes free.
+    /// Adds an unspent output, unless it is already known. A position that was left for other processes becomes free
+    /// again.
     pub(super) fn insert(&mut self, output: &LiveOutput) {
         match &output.contract {
             Contract::Position(held) => {
@@ -150,7 +158,8 @@ impl Funds {
         }
     }
 
-    /// Notes that a refresh from the ledger starts.
+    /// Records that a read of the party's holdings has started, so that its result can be merged with later local
+    /// changes.
     pub(super) fn begin_refresh(&mut self) {
         self.abandon_refresh();
         let parked = self.assets.values().flat_map(|asset_funds| asset_funds.parked.keys().map(|(_, id)| id));
@@ -161,7 +170,7 @@ impl Funds {
         });
     }
 
-    /// Ends a refresh that failed, if there is one. The funds stay as they are.
+    /// Discards the state of a failed read of the holdings, if there is one, without changing the funds.
     pub(super) fn abandon_refresh(&mut self) {
         if let Some(refresh) = self.refresh.take() {
             let since = std::mem::replace(&mut self.allocated, refresh.allocated);
@@ -171,8 +180,8 @@ impl Funds {
         }
     }
 
-    /// Applies the result of a refresh. A previously free position that is missing from the result was spent by another
-    /// process, and an unknown position in the result was created by another process.
+    /// Applies the holdings that were reread from the ledger. Free positions that are missing from the result are
+    /// removed, and unknown positions are added, because another process has spent or created them.
     pub(super) fn end_refresh(&mut self, unspent: &[LiveOutput]) {
         let Some(PendingRefresh { free, consumed, .. }) = self.refresh.take() else { return };
         let unspent_ids: BTreeSet<OutputId> = unspent.iter().map(|output| output.id).collect();
@@ -209,8 +218,8 @@ impl Funds {
         }
     }
 
-    /// Parks the positions of an asset that another process may be using: all free positions on the first call, and
-    /// only `suspect` on later calls.
+    /// Records that another process is spending this asset, and stops using the positions that it may spend: all free
+    /// positions on the first call, and only the given positions on later calls.
     pub(super) fn mark_shared(&mut self, asset: &AssetType, suspect: &[LiveOutput]) {
         let was_shared = std::mem::replace(&mut self.assets.entry(*asset).or_default().is_shared, true);
         let positions = if was_shared { suspect.to_vec() } else { self.free(asset).copied().collect() };
@@ -225,19 +234,21 @@ impl Funds {
         self.unpark_smallest(asset, usize::MAX);
     }
 
-    /// Frees up to `count` parked positions, and returns them.
+    /// Frees and returns up to `count` of the smallest positions that were left for other processes with the same key.
     pub(super) fn unpark_smallest(&mut self, asset: &AssetType, count: usize) -> Vec<LiveOutput> {
         let positions: Vec<LiveOutput> = self.parked(asset).take(count).copied().collect();
         positions.iter().for_each(|position| self.insert(position));
         positions
     }
 
-    /// Parked positions of an asset, ascending by quantity.
+    /// Returns the asset's positions that are left for other processes with the same key, in ascending order of
+    /// quantity.
     pub(super) fn parked(&self, asset: &AssetType) -> Values<'_, PositionKey, LiveOutput> {
         self.assets.get(asset).map(|asset_funds| asset_funds.parked.values()).unwrap_or_default()
     }
 
-    /// Parks a free position that holds at most half of the funds, and at least a quarter of the average.
+    /// Leaves one free position for other processes with the same key. The position must hold at most half of the
+    /// asset's funds, and at least a quarter of the average position's quantity.
     pub(super) fn park_spare(&mut self, asset: &AssetType) {
         let stock = self.stock(asset);
         let total = stock.total().minor_units();
@@ -254,12 +265,14 @@ impl Funds {
         self.assets.get(asset).is_some_and(|funds| funds.spare.is_some_and(|spare| funds.parked.contains_key(&spare)))
     }
 
-    /// Records that a request waits for claimed positions of this asset.
+    /// Requests an extra position of this asset to replace the spare position that was left for other processes. Called
+    /// when a request has to wait for funds.
     pub(super) fn request_spare_replacement(&mut self, asset: &AssetType) {
         self.assets.entry(*asset).and_modify(|asset_funds| asset_funds.should_replace_spare = true);
     }
 
-    /// The number of positions that count towards the size of a pool.
+    /// Returns the number of the asset's positions, for comparison with the strategy's target. Includes the spare
+    /// position left for other processes, unless it is due to be replaced.
     pub(super) fn pool_size(&self, asset: &AssetType) -> usize {
         let Some(funds) = self.assets.get(asset) else { return 0 };
         funds.free.len() + funds.claimed.len() + usize::from(!funds.should_replace_spare && self.has_spare(asset))
@@ -307,17 +320,17 @@ impl Funds {
         self.assets.keys().map(with_parked).filter(|(_, stock)| stock.positions() > 0).collect()
     }
 
-    /// Free positions of an asset, ascending by quantity.
+    /// Returns the asset's free positions, in ascending order of quantity.
     pub(super) fn free(&self, asset: &AssetType) -> impl DoubleEndedIterator<Item = &LiveOutput> {
         self.assets.get(asset).into_iter().flat_map(|asset_funds| asset_funds.free.values())
     }
 
-    /// Claimed positions of an asset.
+    /// Returns the asset's positions that are reserved for in-flight transactions.
     pub(super) fn claimed(&self, asset: &AssetType) -> impl Iterator<Item = &LiveOutput> {
         self.assets.get(asset).into_iter().flat_map(|asset_funds| asset_funds.claimed.values())
     }
 
-    /// Claims these positions, which have to be free.
+    /// Reserves the given positions for a transaction. Panics if any of them is not free.
     pub(super) fn claim(&mut self, outputs: &[LiveOutput]) {
         for output in outputs {
             assert!(self.free.remove(&output.id).is_some(), "only free positions can be claimed");
@@ -332,7 +345,7 @@ impl Funds {
         }
     }
 
-    /// Releases claimed outputs, making them free again.
+    /// Releases positions that were reserved for a transaction, making them free again.
     pub(super) fn release(&mut self, outputs: &[LiveOutput]) {
         for output in outputs {
             if self.unclaim(&output.id) {
@@ -341,7 +354,7 @@ impl Funds {
         }
     }
 
-    /// Removes outputs that have been spent, and ends any claim on them.
+    /// Removes outputs that have been spent, whether they were free or reserved for a transaction.
     pub(super) fn spend(&mut self, outputs: &[LiveOutput]) {
         for output in outputs {
             match &output.contract {
@@ -437,7 +450,8 @@ impl Funds {
     }
 }
 
-/// Whether an allocation funds a leg of this party. Others can lock their own funds so that they return to the party.
+/// Returns whether the output is an allocation whose payer is `party`. The party's holdings can also contain
+/// allocations that other payers have made refundable to it.
 pub(super) fn is_paid_by(output: &LiveOutput, party: &Party) -> bool {
     matches!(&output.contract, Contract::Allocation(locked) if locked.payer == *party)
 }
@@ -484,8 +498,8 @@ mod tests {
         funds.stock(&cash()).allocated.minor_units()
     }
 
-    /// Returns funds with a refresh in progress. Allocations 1 and 2 predate the refresh. During it, 1 is consumed, 4
-    /// is created, and 2 is inserted again.
+    /// Returns test funds whose holdings are being reread. Allocations 1 and 2 exist before the read starts. During the
+    /// read, allocation 1 is consumed, allocation 4 is created, and allocation 2 is inserted again.
     fn funds_during_refresh() -> Funds {
         let mut funds = Funds::default();
         [1, 2].map(allocation).iter().for_each(|output| funds.insert(output));
@@ -508,8 +522,8 @@ mod tests {
     #[test]
     fn a_refresh_drops_settled_allocations_and_does_not_restore_consumed_ones() {
         let mut funds = funds_during_refresh();
-        // allocation 2 was settled by another party, 8 was created by another process, and 1 was read before it was
-        // consumed
+        // Finish the refresh with allocation 1, which was read before it was consumed, and allocation 8, which another
+        // process created. Allocation 2 is missing, because another party has settled it.
         funds.end_refresh(&[1, 8].map(allocation));
         assert_eq!(allocated(&funds), 4 + 8);
     }

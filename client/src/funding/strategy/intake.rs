@@ -14,21 +14,23 @@ use super::request::{PendingRequest, ReferencePair, Request, RequestGuard, Settl
 use super::swapper::{Pacing, Swapper};
 use super::{Strategy, StrategyOptions};
 
-/// Passes requests to a strategy's task, and shows the state that the task shares.
+/// The handle that implements `Strategy` by sending requests to the strategy's background task. It also exposes the
+/// task's balances and metrics.
 #[derive(Debug)]
 pub(super) struct RequestIntake {
     sender: Arc<TransactionSender>,
     funds: SharedFunds,
-    // bounded by the semaphore: every request holds a permit until it has its result
+    // The channel to the strategy's task. It is bounded in practice, because every request holds a semaphore permit
+    // until it has a result.
     requests: mpsc::UnboundedSender<PendingRequest>,
     permits: Arc<Semaphore>,
-    /// The task's batching and concurrency limits if it can reserve funds for swaps, or else the message for the
-    /// `Unsupported` error.
+    /// The strategy's batching and concurrency limits for swaps. If the strategy does not support swaps, contains the
+    /// message for the `Unsupported` error.
     pacing: Result<Pacing, &'static str>,
 }
 
 impl RequestIntake {
-    /// Returns the handle, and the receiver for the task.
+    /// Creates the handle, and the receiver from which the strategy's background task reads requests.
     pub(super) fn open(
         sender: Arc<TransactionSender>,
         funds: SharedFunds,
@@ -44,7 +46,8 @@ impl RequestIntake {
         self.sender.metrics.count_request(item.is_some());
         if let Some(mut item) = item {
             item.second_reference = second;
-            // if the task is gone, dropping the item ends its future with an error
+            // Ignore a send error. If the strategy's task has stopped, the request is dropped, which resolves its
+            // future with an error.
             let _sent = self.requests.send(item);
         }
         settlement
@@ -80,8 +83,9 @@ impl Strategy for RequestIntake {
 }
 
 impl Swapper {
-    /// As [`Strategy::settle_as`], but the request cannot commit at or after `not_after`, and holds `guard` until it ends. After
-    /// a failure, the caller must look up the reference.
+    /// Accepts a request like [`Strategy::settle_as`], but the request can commit only before `not_after`. `guard` is
+    /// dropped when the request finishes. After a failure, the caller must look up the reference to detect a duplicate
+    /// request.
     pub(crate) fn settle_until(
         &self,
         request: Request,

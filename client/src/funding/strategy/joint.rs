@@ -1,4 +1,5 @@
-//! Swaps among parties whose strategies all run in this process. Many share one transaction, which every party signs.
+//! Settles swaps among parties whose strategies all run in this process. Many swaps are batched into one transaction,
+//! which every party signs.
 //!
 //! ```text
 //! swaps ─► queue ─► batch ─► funds reserved from each party, in the order of the parties ─► transaction ─► results
@@ -43,11 +44,12 @@ use batch::{BatchResult, SwapBatch};
 #[derive(Debug, Clone)]
 pub struct JointSwaps {
     parties: Arc<JointParties>,
-    // bounded: every swap holds a permit until it has its result
+    // The channel to the batching task. It is bounded in practice, because every swap holds a semaphore permit until it
+    // has a result.
     swaps: mpsc::UnboundedSender<JointSwap>,
 }
 
-/// Why a swap of [`JointSwaps`] was not carried out.
+/// The reason why a swap that was submitted to [`JointSwaps`] did not settle.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{reason}")]
 #[non_exhaustive]
@@ -58,7 +60,7 @@ pub struct JointFault {
     pub reason: Unsettled,
 }
 
-/// Resolves to the result of a swap of [`JointSwaps`].
+/// A future that resolves to the result of a swap submitted to [`JointSwaps`].
 #[derive(Debug)]
 #[must_use = "a swap's result arrives here"]
 pub struct JointSettlement(Settlement);
@@ -73,9 +75,10 @@ impl Future for JointSettlement {
 
 #[derive(Debug)]
 struct JointParties {
-    /// Each party's swapper, in ascending order of party.
+    /// Each party's [`Swapper`] handle, sorted by party id.
     swappers: Vec<Swapper>,
-    /// The swapper that stores and sends the transactions, and whose limit on open requests applies.
+    /// The handle of the strategy that stores and submits the transactions. That strategy's limit on open requests
+    /// applies to all swaps.
     submitting_swapper: Swapper,
     /// The strictest batching and concurrency limits of all the parties' strategies.
     pacing: Pacing,
@@ -93,15 +96,15 @@ struct JointSwap {
     /// The maximum number of swaps in this swap's next transaction. Lowered when this swap may have caused a
     /// transaction to fail.
     batch_max: usize,
-    /// The pending results of this swap's earlier transactions that a signing policy refused. Those transactions can be
-    /// signed again until they expire.
+    /// The pending results of earlier transactions for this swap that failed because of unauthorised signatures. Those
+    /// transactions may still commit, because they can be signed again until they expire.
     abandoned_attempts: Vec<Shared<BoxFuture<'static, Result<Settled, Unsettled>>>>,
     reply: Reply,
     permit: OwnedSemaphorePermit,
 }
 
 impl JointSwaps {
-    /// Starts to settle swaps among these parties. Must be called on a runtime.
+    /// Spawns the task that batches and settles swaps among the given parties. Must be called on a tokio runtime.
     ///
     /// # Errors
     /// If there are fewer than two swappers, or two belong to the same party.
@@ -142,7 +145,8 @@ impl JointSwaps {
         match admitted {
             Ok((needs, permit)) => {
                 let (arrived_at, batch_max) = (Instant::now(), self.parties.pacing.batch_max);
-                // if the task is gone, dropping the swap ends its future with an error
+                // Ignore a send error. If the batching task has stopped, the swap is dropped, which resolves its future
+                // with an error.
                 let _sent = self.swaps.send(JointSwap {
                     terms,
                     references,
@@ -186,7 +190,8 @@ impl JointParties {
         Ok((needs, permit))
     }
 
-    /// Reports a failure once no earlier transaction can settle the swap any more.
+    /// Fails a swap, after waiting for the outcomes of its earlier transactions. If one of them commits, reports the
+    /// swap as settled instead.
     fn fail(self: &Arc<Self>, mut swap: JointSwap, party: Option<Party>, mut reason: Unsettled) {
         if swap.abandoned_attempts.is_empty() {
             return self.fail_now(swap, party, reason);
@@ -222,7 +227,7 @@ impl JointParties {
     }
 }
 
-/// The task that forms the batches.
+/// The background task that groups queued swaps into transactions.
 struct JointQueue {
     parties: Arc<JointParties>,
     waiting: VecDeque<JointSwap>,
@@ -231,7 +236,7 @@ struct JointQueue {
 }
 
 impl JointQueue {
-    /// Runs until no further swaps can arrive and all have their results.
+    /// Processes swaps until the channel is closed and every swap has a result.
     #[compiled_once]
     async fn run(mut self, mut swaps: mpsc::UnboundedReceiver<JointSwap>) {
         let batch_max = self.parties.pacing.batch_max;
@@ -240,8 +245,8 @@ impl JointQueue {
         while accepting || !self.waiting.is_empty() || !self.in_flight.is_empty() {
             let now = Instant::now();
             let due = self.next_batch_at(now, accepting);
-            // all branches are cancel safe; `biased` handles finished transactions and arrivals before a batch is
-            // formed
+            // All branches are cancel safe. The select is `biased`, so that finished transactions and new swaps are
+            // handled before the next batch is formed.
             tokio::select! {
                 biased;
                 Some(ended) = self.in_flight.next() => {
@@ -253,7 +258,7 @@ impl JointQueue {
                     accepting = count > 0;
                     self.waiting.extend(arrivals.drain(..));
                 }
-                // use a ready future, because a timer would wait for its next tick
+                // Send a batch that is already due without using a timer, which would wait for its next tick.
                 () = ready(()), if due.is_some_and(|due| due <= now) => self.launch().await,
                 () = sleep_until(due.unwrap_or(now)), if due.is_some() => {}
             }
@@ -277,8 +282,8 @@ impl JointQueue {
         swaps.into_iter().rev().for_each(|swap| self.waiting.push_front(swap));
     }
 
-    /// Takes the next swaps that can share a transaction. Swaps with identical terms cannot, because they would be paid
-    /// twice but settle only once.
+    /// Removes the next batch of swaps from the queue. Swaps with identical terms never share a batch, because they
+    /// would be paid twice but settle only once.
     fn take_batch(&mut self) -> Vec<JointSwap> {
         let (mut batch, mut nonces) = (Vec::<JointSwap>::new(), BTreeSet::new());
         let (mut batch_max, separates) =

@@ -1,4 +1,4 @@
-//! Counters of a strategy.
+//! Counters of a strategy's requests and transactions.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, MutexGuard};
@@ -6,8 +6,9 @@ use std::sync::{Arc, MutexGuard};
 use ledger::Rejection;
 use seams::sync::Mutex;
 
-/// Counts since the strategy was opened. Each request ends up in `settled` or `failed`. Each transaction ends up in
-/// `committed` or `rejected`, unless no node accepted it or its outcome is unknown.
+/// A strategy's request and transaction counters since it was opened. Each request is eventually counted in `settled`
+/// or `failed`. Each transaction is eventually counted in `committed` or `rejected`, unless no node accepted it or its
+/// outcome is unknown.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Metrics {
     /// The number of requests that the strategy has received.
@@ -16,7 +17,7 @@ pub struct Metrics {
     pub settled: u64,
     /// Requests that failed for any reason, including those whose outcome is unknown.
     pub failed: u64,
-    /// Transactions sent. Retries with the same bytes do not count.
+    /// The number of transactions submitted. Resending the same bytes is not counted again.
     pub transactions: u64,
     /// Transactions that committed, including maintenance transactions such as merges.
     pub committed: u64,
@@ -24,15 +25,17 @@ pub struct Metrics {
     pub wasted: u64,
     /// Rejection counts by error code and name, both before and after sequencing.
     pub rejected: BTreeMap<String, u64>,
-    /// Transactions that lost a race for a position of this party. They count as wasted, too.
+    /// The number of transactions that were rejected because another transaction spent one of this party's input
+    /// positions first. They are also counted in `wasted`.
     pub lost_races: u64,
-    /// How many times a request was put into another transaction, after a lost race or because another request of its
-    /// transaction failed. Each request of a transaction counts.
+    /// The number of times that a request was retried in a new transaction, because an input was already spent or
+    /// another request in its transaction failed. Each retried request is counted separately.
     pub retries: u64,
     /// Committed maintenance transactions, which carry no requests: merges, netting, splits, rebalancing and refunds of
     /// expired allocations.
     pub upkeep: u64,
-    /// Requests that were paid from the large remainder of a p99 pool.
+    /// The number of requests that the `p99` strategy paid from its one large position instead of from its pool of
+    /// smaller positions.
     pub on_remainder: u64,
     /// Transactions that were submitted and have no outcome yet.
     pub in_flight: u64,
@@ -51,7 +54,7 @@ impl SharedMetrics {
         self.lock().clone()
     }
 
-    /// Counts a request. If it is not `accepted`, it has failed at once.
+    /// Counts a new request, and also counts it as failed if it was not `accepted`.
     pub(super) fn count_request(&self, accepted: bool) {
         let mut metrics = self.lock();
         metrics.requests += 1;

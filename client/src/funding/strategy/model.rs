@@ -14,17 +14,17 @@ use seams::saturating;
 
 /// The maximum number of CPUs in a cost model.
 const CPUS_MAX: usize = 1_024;
-/// The largest factor by which a model can be slowed down.
+/// The largest factor by which a cost model's times can be multiplied.
 const SLOWDOWN_MAX: u32 = 1_000;
 
 /// A model of the latency and CPU time of transactions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CostModel {
-    /// Latency of a transaction that settles nothing.
+    /// The base latency of a transaction, excluding the latency that its settlements add.
     pub latency_fixed: Duration,
     /// Latency that each settlement of a transaction adds.
     pub latency_per_settlement: Duration,
-    /// The CPU time of a transaction that settles nothing.
+    /// The base CPU time of a transaction, excluding the CPU time that its settlements add.
     pub work_fixed: Duration,
     /// The CPU time that each settlement adds to a transaction.
     pub work_per_settlement: Duration,
@@ -79,19 +79,19 @@ impl CostModel {
         }
     }
 
-    /// Latency of a transaction with this many settlements on an idle ledger.
+    /// Returns the latency, on an idle ledger, of a transaction with the given number of settlements.
     #[must_use]
     pub fn latency(&self, settlements: usize) -> Duration {
         self.latency_fixed.saturating_add(self.latency_per_settlement.saturating_mul(saturating::to_u32(settlements)))
     }
 
-    /// Returns the CPU time of a transaction with this many settlements.
+    /// Returns the CPU time of a transaction with the given number of settlements.
     #[must_use]
     pub fn work(&self, settlements: usize) -> Duration {
         self.work_fixed.saturating_add(self.work_per_settlement.saturating_mul(saturating::to_u32(settlements)))
     }
 
-    /// Returns the throughput of all CPUs together, for transactions with this many settlements.
+    /// Returns the combined throughput of all CPUs, for transactions with the given number of settlements.
     #[must_use]
     pub fn transactions_per_second(&self, settlements: usize) -> f64 {
         f64::from(saturating::to_u32(self.processors)) / self.work(settlements).as_secs_f64()
@@ -104,7 +104,7 @@ impl FromStr for CostModel {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let fault = || CostModelFault(text.to_owned());
         let mut parts = text.split(',');
-        // "document" is the model's former name, which settings may still use
+        // Also accept "document", the former name of the slow-ledger model, because existing settings may still use it.
         if !matches!(parts.next(), Some("slow-ledger" | "document")) {
             return Err(fault());
         }
@@ -138,7 +138,8 @@ pub enum Cost {
 }
 
 impl Cost {
-    /// The cost of a transaction's canonical bytes. Invalid ones cost as much as a transaction that settles nothing.
+    /// Returns the cost of a transaction from its canonical encoding. Bytes that cannot be decoded cost as much as a
+    /// transaction with no settlements.
     #[must_use]
     pub fn of(bytes: &bytes::Bytes) -> Self {
         let Ok(received) = ReceivedTransaction::decode(bytes) else { return Self::Movements(0) };
@@ -190,7 +191,8 @@ impl WorkClock {
                 (*free_at).max(now.saturating_add(self.model.latency(settlements)))
             }
             Cost::Command => {
-                // a single thread applies commands, regardless of the number of CPUs
+                // Start the command when the previous command finishes, because a single thread applies all commands
+                // regardless of the number of CPUs.
                 let begin = self.commands_free_at.max(now);
                 self.commands_free_at = begin.saturating_add(self.model.command);
                 self.commands_free_at.max(now.saturating_add(self.model.latency(1)))

@@ -1,4 +1,5 @@
-//! One transaction for trades that settle together, among parties whose strategies all run in this process.
+//! Settles several trades by their net amounts in one transaction, among parties whose strategies all run in this
+//! process.
 //!
 //! ```text
 //! trades ─► net changes ─► funds reserved from each strategy, for what its party pays net ─► each party checks and signs ─► outbox ─► ledger
@@ -27,8 +28,8 @@ use crate::transaction::outcome::spent_input;
 use crate::transaction::prepared::SignedTransaction;
 use crate::transaction::swap::check_terms;
 
-/// The divisor applied to a transaction's input limit for all reservations together, which leaves room for the trades
-/// within the size limit.
+/// The factor by which the input limit is reduced for a netting transaction, to leave room for its trades within the
+/// transaction size limit.
 const INPUTS_DIVISOR: usize = 2;
 
 /// The reason why a netted settlement failed. No trade has settled, except possibly after [`Unsettled::Unknown`] or
@@ -45,9 +46,12 @@ pub struct NettingFault {
     pub reason: Unsettled,
 }
 
-/// Settles the trades atomically in one transaction. Every party that pays or has a reference needs a swapper, and its
-/// swappers must cover each asset of which it is a net payer. Always pass a party's swappers in the same order. All
-/// parties see all the trades, even on a private ledger. Dropping the future does not stop the transaction.
+/// Settles the trades atomically in one transaction, transferring only their net amounts. Dropping the future does not
+/// cancel the transaction.
+///
+/// Every party that pays or has a reference needs a [`Swapper`] handle, and its handles must cover each asset of which
+/// it is a net payer. Always pass a party's handles in the same order. All parties see all the trades, even on a
+/// private ledger.
 ///
 /// # Errors
 /// If a party has insufficient funds for its net payment, a reference is already used, the transaction would be too
@@ -74,12 +78,12 @@ pub async fn settle_netted(mut swappers: Vec<Swapper>, trades: Vec<NettedTrade>)
 }
 
 struct Netting {
-    /// Each swapper with the net funds that it must reserve, in ascending order of party.
+    /// Each strategy's [`Swapper`] handle and the net funds that it must reserve, sorted by party id.
     participants: Vec<(Swapper, RequiredFunds)>,
-    /// The swapper that stores and sends the transaction.
+    /// The handle of the strategy that stores the transaction in its outbox and submits it.
     submitting_swapper: Swapper,
     trades: Vec<NettedTrade>,
-    /// Whether all legs cancel out.
+    /// Whether the trades offset each other exactly, so that no party has a net amount to pay.
     nets_to_zero: bool,
 }
 
@@ -97,7 +101,7 @@ impl Netting {
             let rejected = |rejection| trade_fault(BuildFault::from(rejection).into());
             check_terms(terms, &submitting_swapper.pacing.limits).map_err(rejected)?;
             if !seen.insert(terms.id()) {
-                // duplicate terms would be paid twice but settle only once
+                // Reject duplicate terms, because they would be paid twice but settle only once.
                 return Err(rejected(Rejection::DuplicateTerms { terms: terms.id() }));
             }
             for (number, leg) in (0..).zip(&terms.legs) {
@@ -113,7 +117,8 @@ impl Netting {
         }
         debts.retain(|_, debt| debt.is_positive());
         let nets_to_zero = debts.is_empty();
-        // a net debt outside every strategy's asset scope stays unfunded, and building the transaction then fails
+        // Assign each net debt to the debtor's strategy for that asset. If the debtor has no strategy for the asset,
+        // the debt stays unfunded, and building the transaction fails.
         let with_needs = |swapper: Swapper| {
             let pays = |(party, asset): &(Party, AssetType)| {
                 *party == swapper.party() && swapper.sender.owner.assets.contains(asset)
@@ -130,7 +135,8 @@ impl Netting {
         })
     }
 
-    /// Tries again after a lost race or an expiry, and if the transaction's validity or head is outdated.
+    /// Settles the netted trades. Retries if another transaction spent an input first, if the transaction expired, or
+    /// if its expiry time or observed head was outdated.
     async fn settle(&self) -> Result<(Settled, Option<PendingDelivery>), JointFault> {
         let (mut retries, mut rebuilds) = (0, Rebuilds::default());
         loop {
@@ -152,8 +158,8 @@ impl Netting {
         }
     }
 
-    /// Makes one attempt to settle, and waits for all reservations to end. Returns `None` if the transaction must be
-    /// rebuilt.
+    /// Makes one attempt to settle the trades, and waits until every party's funds reservation has been closed. Returns
+    /// `None` if the transaction must be rebuilt.
     async fn attempt(&self, rebuilds: &mut Rebuilds) -> Result<Option<(Settled, Option<PendingDelivery>)>, JointFault> {
         let mut reservations = Vec::with_capacity(self.participants.len());
         let built = match self.reserve_funds(&mut reservations).await {
@@ -203,8 +209,8 @@ impl Netting {
         Ok(())
     }
 
-    /// Builds the transaction and collects the signatures. Change is not split as the reservations suggest; each
-    /// strategy splits it with its next payment.
+    /// Builds the netting transaction and collects every party's signature. The reservations' `split_outputs` are
+    /// ignored, so each strategy splits its change in its next payment instead.
     async fn build_and_sign(&self, reservations: &[FundsReservation]) -> Result<(SignedTransaction, Body), JointFault> {
         let (unattributed, client) =
             (|reason| JointFault { party: None, reason }, &self.submitting_swapper.sender.client);

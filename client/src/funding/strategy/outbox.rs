@@ -1,14 +1,14 @@
 //! Stores in-flight transactions in a directory, so that a client can determine their outcomes after a crash.
 //!
 //! ```text
-//! keep ─► queue ─► a thread that may block on the disk: one file and one sync for all that wait ─► replies
+//! store ─► queue ─► blocking writer thread: one file and one fsync for all queued transactions ─► replies
 //! ```
 //! Invariants:
 //! 1. A transaction is on disk before it is sent.
 //! 2. A refused transaction is removed from disk before the refusal is reported.
-//! 3. A committed transaction is removed some time after every waiter has dropped the result ([`PendingDelivery`]), and
-//!    a rejected transaction some time after its outcome. If either is still stored after a crash, resending it is
-//!    safe, because the same bytes commit at most once.
+//! 3. A committed transaction is removed asynchronously after every caller has dropped its result
+//!    ([`PendingDelivery`]). A rejected transaction is removed asynchronously after its outcome is known. If either is
+//!    still stored after a crash, resending it is safe, because the same bytes commit at most once.
 
 mod disk;
 
@@ -67,10 +67,11 @@ struct OutboxInner {
     directory: PathBuf,
     disk: Box<dyn OutboxDisk>,
     queue: Mutex<OutboxQueue>,
-    /// Locked only by threads that may block on the disk.
+    /// The index of the outbox's files. Its lock is held during disk I/O, so only threads that may block can take it.
     files: Mutex<OutboxFiles>,
-    /// The transactions of an earlier process whose outcomes the application has not yet received. Set when the first
-    /// strategy is opened. All other stored transactions are in flight in this process.
+    /// The ids of the transactions that a previous process left in the outbox, and whose outcomes the application has
+    /// not yet received. Set when the first strategy is opened. All other stored transactions are in flight in this
+    /// process.
     inherited_transactions: OnceCell<BTreeSet<TransactionId>>,
     /// The transactions whose outcomes [`Outbox::recover`] has reported; `None` if it was never called.
     reported: Mutex<Option<BTreeSet<TransactionId>>>,
@@ -81,7 +82,7 @@ struct OutboxInner {
 #[derive(Debug, Default)]
 struct OutboxQueue {
     waiting: Vec<OutboxChange>,
-    /// Whether a thread is applying changes.
+    /// Whether a writer thread is applying the queued changes to disk.
     writer_running: bool,
 }
 
@@ -90,7 +91,8 @@ struct OutboxQueue {
 /// schedules the removal.
 #[derive(Debug)]
 pub(super) struct PendingDelivery {
-    /// A weak reference, so that holding a result does not keep the directory locked.
+    /// The outbox that stores the transaction. The reference is weak, so that holding a result does not keep the
+    /// outbox's directory locked.
     outbox: Weak<OutboxInner>,
     transaction: TransactionId,
     runtime: Handle,
@@ -188,7 +190,7 @@ impl Outbox {
         self.enqueue_and_wait(|reply| OutboxChange::Withdraw(*transaction, reply)).await
     }
 
-    /// The stored transactions, in ascending order of their identifiers. Blocks on the disk.
+    /// Returns the stored transactions, in ascending order of id. Performs blocking disk I/O.
     ///
     /// # Errors
     /// If a file cannot be read or decoded.
@@ -201,13 +203,15 @@ impl Outbox {
     /// Transactions whose outcome is still unknown remain for the next process, even if this process later learns the
     /// outcome.
     ///
-    /// If a policy change has retired a sole signer's signatures, the signer from [`Client::read_for`] signs the transaction again.
-    /// Other transactions with retired signatures stay unknown until they expire.
+    /// If a policy change has invalidated the signatures of a transaction with a single signer, the signer registered
+    /// with [`Client::read_for`] signs it again. The outcomes of other transactions with invalidated signatures stay
+    /// unknown until they expire.
     ///
     /// # Errors
     /// If the directory cannot be read.
     pub async fn recover(&self, client: &Client) -> Result<Vec<(SignedTransaction, Outcome)>, OutboxFault> {
-        // from here on, only reported outcomes may be removed, even if this call is cancelled half-way
+        // Record first that recovery was requested. Even if this call is cancelled, opening a strategy then removes
+        // only the transactions whose outcomes the application has received.
         self.shared.mark_reported([]);
         let found = self.resolve_stored(client).await?;
         self.shared.mark_reported(resolved_ids(&found));
@@ -220,7 +224,8 @@ impl Outbox {
         let (reply, stored) = oneshot::channel();
         let read = move || {
             let stored = shared.stored_transactions();
-            // drop before replying, so that the caller can release the directory lock
+            // Drop this reference to the outbox before replying, so that the directory lock is released as soon as the
+            // caller drops the outbox.
             drop(shared);
             drop(reply.send(stored));
         };
@@ -281,7 +286,8 @@ fn resolved_ids(found: &[(SignedTransaction, Outcome)]) -> impl Iterator<Item = 
     found.iter().filter(|(_, outcome)| outcome.is_definite()).map(|(transaction, _)| transaction.id())
 }
 
-/// Held by the thread that applies changes. Clears `writer_running` even if the runtime ends before the thread has started.
+/// A guard held by the outbox's writer thread. Dropping it clears `writer_running`, even if the runtime shuts down
+/// before the thread has started.
 struct WriterGuard {
     shared: Arc<OutboxInner>,
     finished: bool,
@@ -310,7 +316,8 @@ impl Drop for WriterGuard {
         if !self.finished {
             let mut queue = self.shared.queue();
             queue.writer_running = false;
-            // drop the replies, so that their callers get an error now instead of waiting for the next change
+            // Drop the queued changes that have a reply channel, so that their callers get an error now instead of
+            // waiting until another change restarts the writer.
             queue.waiting.retain(|change| matches!(change, OutboxChange::RemoveResolved(_)));
         }
     }
@@ -340,7 +347,8 @@ impl OutboxInner {
                         && files.remove_if_empty(&path)
                         && let Err(source) = self.disk.remove(&path)
                     {
-                        // the transaction is resolved again after a restart, which is safe
+                        // Only log the error. The transaction stays on disk and is resolved again after a restart,
+                        // which is safe.
                         tracing::warn!(path = %path.display(), %source, "known outcomes could not be deleted from the outbox");
                     }
                 }
@@ -361,7 +369,7 @@ impl OutboxInner {
             .collect();
         for (path, reply) in withdraw_replies {
             let fault = path.and_then(|path| faults.get(&path).cloned());
-            // the caller may have been aborted
+            // Ignore a send error, because the caller's task may have been aborted.
             let _sent = reply.send(fault.map_or(Ok(()), Err));
         }
         if let Some(first) = to_store.keys().next() {
@@ -381,7 +389,7 @@ impl OutboxInner {
         }
     }
 
-    /// Replaces a file by one with only the transactions that are still needed, and syncs it.
+    /// Rewrites an outbox file so that it contains only the transactions that are still needed, and syncs the file.
     fn rewrite(&self, files: &mut OutboxFiles, path: &Path) -> io::Result<()> {
         match files.contents.get(path) {
             Some(left) if !left.is_empty() => self.disk.replace(path, &encode(left)),
@@ -489,7 +497,7 @@ mod tests {
         files.filter(|path| path.file_name().is_some_and(|name| name != disk::LOCK_FILE)).collect()
     }
 
-    /// The transactions that a later process would find.
+    /// Returns the ids of the transactions on disk, which a restarted process would recover.
     fn stored_ids(directory: &Path) -> BTreeSet<TransactionId> {
         files_in(directory).iter().flat_map(|path| decode(&fs::read(path).unwrap()).unwrap().into_keys()).collect()
     }
@@ -512,7 +520,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let outbox = Outbox::open(directory.path()).unwrap();
         let transactions = transactions(5).await;
-        // pretend that a thread is busy with other changes
+        // Pretend that the writer thread is busy, so that all five transactions are queued before any is written.
         outbox.shared.queue().writer_running = true;
         let writer = WriterGuard { shared: Arc::clone(&outbox.shared), finished: false };
         let (stored, ()) = tokio::join!(join_all(transactions.iter().map(|one| outbox.keep(one))), async {
@@ -561,7 +569,8 @@ mod tests {
         fs::remove_file(&path).unwrap();
         fs::create_dir(&path).unwrap();
         assert!(outbox.withdraw(&one.id()).await.unwrap_err().may_be_found);
-        // storing into a deleted directory fails, and leaves nothing that could be found later
+        // Delete the directory. Storing a transaction must then fail, and leave nothing on disk for a later process to
+        // recover.
         fs::remove_dir_all(directory.path()).unwrap();
         assert!(!outbox.keep(&one).await.unwrap_err().may_be_found);
     }

@@ -1,26 +1,27 @@
 //! Plans for a burst of settlements on one position: split it into a tree of positions, then settle in parallel.
 //!
 //! ```text
-//! position ─► split ─► 10 positions ─► split ─► 100 positions ─► settle, some settlements each
+//! position ─► split ─► 10 positions ─► split ─► 100 positions ─► several settlements from each position
 //! ```
-//! The model's clock predicts how long a plan takes. The planner tries every batch size that fits, both without splits and
-//! after even trees of splits. It chooses the fastest plan, and among equally fast ones that with the fewest transactions.
+//! The cost model predicts how long a plan takes. The planner tries every allowed batch size, both without splits and
+//! with split trees of uniform fan-out. It chooses the fastest plan, and breaks ties by the lowest number of
+//! transactions.
 
 use std::time::Duration;
 
 use super::model::{Cost, CostModel, WorkClock};
 
-/// A tree of splits with settlements on its leaves.
+/// A plan that splits one position into a tree of positions, and pays a batch of settlements from each leaf.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SplitPlan {
     /// The number of positions that each split creates, for each level from the root. If empty, all settlements use the
     /// original position.
     pub fan_outs: Vec<usize>,
-    /// Settlements per transaction.
+    /// The number of settlements in each transaction.
     pub batch: usize,
 }
 
-/// The limits within which the planner chooses a [`SplitPlan`].
+/// The per-transaction limits that a [`SplitPlan`] must respect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PlanBounds {
     /// The maximum number of positions that one transaction creates.
@@ -30,7 +31,7 @@ pub struct PlanBounds {
 }
 
 impl SplitPlan {
-    /// The fastest plan for this many settlements.
+    /// Returns the plan that `model` predicts to be fastest for the given number of settlements.
     #[must_use]
     pub fn fastest(settlements: usize, model: &CostModel, bounds: &PlanBounds) -> Self {
         let mut best: Option<(Duration, usize, Self)> = None;
@@ -49,7 +50,8 @@ impl SplitPlan {
         best.map_or(Self { fan_outs: Vec::new(), batch: 1 }, |(_, _, plan)| plan)
     }
 
-    /// How many positions each level needs for this many settlements, from the root on. The tree is not made wider than that.
+    /// Returns the number of positions at each level of the split tree, starting at the root. Each level has only as
+    /// many positions as the given number of settlements needs.
     #[must_use]
     pub fn widths(&self, settlements: usize) -> Vec<usize> {
         if self.fan_outs.is_empty() {
@@ -66,7 +68,7 @@ impl SplitPlan {
         widths
     }
 
-    /// How many transactions this many settlements take, including splits.
+    /// Returns the number of transactions, including splits, that the plan needs for the given number of settlements.
     #[must_use]
     pub fn transactions(&self, settlements: usize) -> usize {
         let widths = self.widths(settlements);
@@ -74,8 +76,8 @@ impl SplitPlan {
         splits + settlements.div_ceil(self.batch.max(1))
     }
 
-    /// The time from the first split to the last outcome, according to the model. A split is sent once its parent has
-    /// committed.
+    /// Predicts the time from the plan's first split transaction to its last outcome, using the cost model. Each split
+    /// is sent once its parent has committed.
     #[must_use]
     pub fn predict(&self, settlements: usize, model: &CostModel) -> Duration {
         let mut clock = WorkClock::new(*model);
@@ -84,7 +86,7 @@ impl SplitPlan {
         for below in widths.iter().skip(1) {
             let mut children_ready = Vec::with_capacity(*below);
             let parents = ready.len();
-            // positions that are ready first are split first
+            // Split the positions in the order in which they become available.
             ready.sort_unstable();
             for (parent, time) in ready.iter().enumerate() {
                 let done = clock.take_in(*time, Cost::Movements(0));
@@ -96,7 +98,7 @@ impl SplitPlan {
         let leaves = ready.len();
         let settle = |(leaf, time): (usize, &Duration)| {
             let count = even_share(settlements, leaves, leaf);
-            // batches on the same position have to follow one another
+            // Batches that pay from the same position run sequentially.
             let mut done = *time;
             let mut left = count;
             while left > 0 {
@@ -119,7 +121,8 @@ pub(super) const fn even_share(total: usize, parts: usize, index: usize) -> usiz
     if index < rest { total / parts + 1 } else { total / parts }
 }
 
-/// Candidate trees for this many leaves: no tree at all, and the even trees of the two smallest depths that fit.
+/// Returns the fan-outs of the split trees to evaluate: an empty tree (no splits), and the two shallowest uniform trees
+/// that produce `leaves` positions without exceeding `fan_out_max`.
 fn candidate_trees(leaves: usize, fan_out_max: usize) -> Vec<Vec<usize>> {
     let mut trees = vec![Vec::new()];
     if leaves == 1 {

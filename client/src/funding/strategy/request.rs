@@ -39,8 +39,8 @@ pub enum Request {
     Settle(Proposal),
 }
 
-/// Two references of a party for one request, such as that of a trade and that of its own instruction. Events show them in
-/// this order.
+/// Two references that a party attaches to one request, such as a trade's reference and the party's own instruction
+/// reference. Events list `first` before `second`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ReferencePair {
@@ -51,7 +51,7 @@ pub struct ReferencePair {
 }
 
 impl ReferencePair {
-    /// The pair of these references.
+    /// Creates a pair from two references, in the order in which events list them.
     #[must_use]
     pub const fn new(first: SettlementReference, second: SettlementReference) -> Self {
         Self { first, second }
@@ -67,7 +67,8 @@ pub struct Settled {
     pub batch: u64,
     /// The proposal that a [`Request::Propose`] made, to be passed to the other parties.
     pub proposal: Option<Proposal>,
-    /// How many earlier transactions with this request failed, because of a lost race or of another request in them.
+    /// The number of times that the request was retried in a new transaction, for example because another transaction
+    /// spent an input first.
     pub retries: u32,
     /// A guard that retains the transaction in the outbox until it is dropped.
     pub kept: Kept,
@@ -80,7 +81,8 @@ pub struct Settled {
 #[derive(Debug, Clone, Default)]
 pub struct Kept {
     _hold: Option<Arc<OutboxHold>>,
-    /// The time of the commit, for [`crate::settle`]. [`Settled`] is a released type, and cannot get a field for it.
+    /// The log time at which the transaction committed, which [`crate::settle`] reports. It is stored here because
+    /// adding a field to [`Settled`] would break the public API.
     pub(crate) log_time: Option<LogTime>,
 }
 
@@ -118,8 +120,8 @@ impl Unsettled {
         }
     }
 
-    /// Looks up the idempotency keys, and replaces this failure with rejection 214 or 213 if one is already used. If
-    /// the lookup fails, returns the lookup's error.
+    /// Looks up the idempotency keys. If a key is already used, replaces this failure with the rejection `NoteRepeated`
+    /// (214) or `TermsSettled` (213). If the lookup fails, returns the lookup's error.
     pub(super) async fn check_for_repeat(self, client: &Client, keys: OperationKeys) -> Self {
         client.find_repeat(&keys).await.map_or_else(Self::Refused, |repeat| repeat.map_or(self, Self::Rejected))
     }
@@ -136,12 +138,12 @@ impl Unsettled {
     }
 }
 
-/// A result, and the hold on the outbox that ends once the result is dropped.
+/// A request's result, with the guard that retains its transaction in the outbox until the caller drops the result.
 #[derive(Debug)]
 pub(super) struct RequestResult {
     outcome: Result<Settled, Unsettled>,
     delivery: Option<Arc<PendingDelivery>>,
-    /// The party that has made a joint swap fail.
+    /// The party that caused a multi-party swap or netted settlement to fail, if a single party did.
     cause: Option<Party>,
 }
 
@@ -152,7 +154,7 @@ impl RequestResult {
     }
 }
 
-/// Sends the result of a request, once.
+/// The sending half of the one-shot channel that delivers a request's result.
 #[derive(Debug)]
 pub(super) struct Reply(oneshot::Sender<RequestResult>);
 
@@ -168,7 +170,7 @@ impl Reply {
     }
 }
 
-/// Resolves to the result of a request.
+/// A future that resolves to the result of a request submitted to a strategy.
 #[derive(Debug)]
 #[must_use = "a request's result arrives here"]
 pub struct Settlement(oneshot::Receiver<RequestResult>);
@@ -203,7 +205,7 @@ impl Future for Settlement {
 }
 
 impl Request {
-    /// A payment without anything in return.
+    /// Creates a request for a one-way payment.
     ///
     /// **`number` does not identify the payment.** It appears in [`Self::terms`], but is not sent to the ledger, so two requests with
     /// the same number pay twice. Use [`super::Strategy::pay_as`], which takes a reference.
@@ -213,7 +215,7 @@ impl Request {
         Self::Settle(Proposal { terms: Terms { legs, nonce: number }, allocations: Vec::new() })
     }
 
-    /// The payment, if the request is a plain payment.
+    /// Returns the request's only leg if the request is a one-way payment.
     pub(super) fn payment(&self) -> Option<&Leg> {
         match self {
             Self::Settle(Proposal { terms, allocations }) if allocations.is_empty() => match terms.legs.as_slice() {
@@ -224,7 +226,7 @@ impl Request {
         }
     }
 
-    /// The terms that the request is about.
+    /// Returns the terms that the request proposes or settles.
     #[must_use]
     pub const fn terms(&self) -> &Terms {
         match self {
@@ -278,7 +280,8 @@ impl Request {
         }
     }
 
-    /// Why the ledger would reject the request at this log time or later, if one of its allocations has expired by then.
+    /// Returns the rejection that the ledger would give if one of the request's allocations has expired by `log_time`,
+    /// or `None` if no allocation has expired.
     pub(super) fn expiry_rejection(&self, log_time: LogTime) -> Option<Rejection> {
         let Self::Settle(proposal) = self else { return None };
         (0..).zip(&proposal.allocations).find_map(|(input, output)| match &output.contract {
@@ -299,40 +302,44 @@ impl Request {
     }
 }
 
-/// Identifies one of an asset's queues.
+/// The kind of a request queue. A strategy can have one queue of each kind per asset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum QueueKind {
-    /// The asset's only queue, or the one for the pool.
+    /// The default queue for payments, proposals and settlements.
     Main,
-    /// The queue for requests paid from the large remainder position of a `p99` pool.
+    /// The queue for requests that the `p99` strategy pays from its one large position instead of from its pool of
+    /// smaller positions.
     Remainder,
-    /// The queue for funds reservations.
+    /// The queue for requests to reserve funds for swaps.
     Reservations,
 }
 
 /// The caller that is waiting for a [`PendingRequest`].
 enum Requester {
-    /// The application. `permit` counts towards the limit on open requests, and `client` looks up the party's
-    /// references after a failure.
+    /// A request from the application. `permit` counts towards the limit on pending requests, and `client` is used to
+    /// look up the party's references after a failure.
     Application { reply: Reply, permit: OwnedSemaphorePermit, client: Client, party: Party },
     /// A task that reserves funds for its own transaction, with the number of parties in that transaction.
     Reservation(ReservationRequest, usize),
 }
 
-/// A value that is dropped when its request ends, even if nobody waits for the result.
+/// A caller-supplied guard that is dropped when its request finishes, even if the caller no longer waits for the
+/// result.
 pub(crate) type RequestGuard = Box<dyn Send + Sync>;
 
-/// A request with the engine's state for it.
+/// An accepted request that has no result yet, with its funding needs and retry state.
 pub(super) struct PendingRequest {
     pub(super) request: Request,
     pub(super) reference: Option<SettlementReference>,
     pub(super) second_reference: Option<SettlementReference>,
-    /// Limits the validity of every transaction with this request.
+    /// The latest expiry time that any transaction containing this request may have.
     pub(super) not_after: Option<LogTime>,
     pub(super) guard: Option<RequestGuard>,
-    /// Whether this request's references were already looked up after another request turned out to be a repeat.
+    /// Whether this request's references have been looked up on the ledger to check that it is not a duplicate. The
+    /// lookup runs after another request turns out to be a duplicate.
     pub(super) is_checked_for_repeat: bool,
-    /// Whether the caller looks up the reference itself after a failure.
+    /// Whether the caller checks for a duplicate request after a failure, so that the strategy need not look up the
+    /// reference.
     pub(super) caller_finds_repeats: bool,
     pub(super) legs: Vec<u16>,
     pub(super) required_funds: Vec<(AssetType, Quantity)>,
@@ -343,7 +350,8 @@ pub(super) struct PendingRequest {
     /// The maximum number of requests in this request's next transaction. Lowered when this request may have caused a
     /// transaction to fail.
     pub(super) batch_max: usize,
-    /// How many more times the request may switch to other allocations. Zero unless the proposal had spare allocations.
+    /// How many more times the request may replace a spent allocation with another allocation for the same leg. Zero
+    /// unless the proposal had more allocations than the request uses.
     replacements_left: u32,
     requester: Requester,
 }
@@ -412,8 +420,8 @@ impl PendingRequest {
         }
     }
 
-    /// Creates the queue entry for a funds reservation. `terms` and `arrived_at` are those of its first swap, which
-    /// determines how the entry waits.
+    /// Creates the queue entry that reserves funds for a batch of swaps. `terms` and `arrived_at` come from the batch's
+    /// first swap, and the entry waits only for that swap's funds.
     pub(super) fn for_reservation(
         terms: Terms,
         reservation: ReservationRequest,
@@ -455,7 +463,7 @@ impl PendingRequest {
         }
     }
 
-    /// Whether this failure shows that the request's `not_after` has passed.
+    /// Returns whether the failure is an expiry rejection that occurred at or after the request's `not_after` deadline.
     pub(super) fn is_overdue(&self, fault: &Unsettled) -> bool {
         let Unsettled::Rejected(Rejection::Expired { log_time }) = fault else { return false };
         self.not_after.is_some_and(|not_after| not_after <= *log_time)
@@ -482,7 +490,8 @@ impl PendingRequest {
         replace_allocations(client, &proposal.terms, &mut proposal.allocations, rejection).await
     }
 
-    /// Ends the request with a failure, or with an unknown outcome. A repeated request is reported as repeated.
+    /// Completes the request with a failure or an unknown outcome. If an earlier execution of the same request caused
+    /// the failure, reports the request as a duplicate instead.
     pub(super) fn respond_failed(self, fault: Unsettled) {
         let (reply, permit, client, party) = match self.requester {
             Requester::Application { reply, permit, client, party } => (reply, permit, client, party),
@@ -495,7 +504,8 @@ impl PendingRequest {
             fault.keys_to_check(references, [self.request.terms()])
         };
         report_failure(&client, fault, keys, move |fault| {
-            // free the permit first: the application may send its next request as soon as it has the result
+            // Release the semaphore permit before replying, because the application may send its next request as soon
+            // as it has the result.
             drop(permit);
             reply.respond(Err(fault), None);
         });
@@ -525,8 +535,8 @@ impl PendingRequest {
     }
 }
 
-/// Passes the result of [`Unsettled::check_for_repeat`] to `report`. Any lookup runs in a separate task, so that other
-/// requests do not wait.
+/// Checks whether a failed request was a duplicate, using [`Unsettled::check_for_repeat`], and passes the resulting
+/// error to `report`. Any lookup runs in a separate task, so that other requests do not wait.
 pub(super) fn report_failure(
     client: &Client,
     fault: Unsettled,

@@ -1,5 +1,5 @@
-//! Funds reservations: positions that a strategy claims for a transaction that another task builds, because the
-//! transaction has other payers too.
+//! Funds reservations. A strategy reserves a party's positions for a transaction that has several payers and is
+//! therefore built by another task.
 
 use ledger::{AssetType, Body, Quantity, Sequence};
 use tokio::sync::oneshot;
@@ -13,8 +13,8 @@ use crate::transaction::outcome::Outcome;
 /// The amount of each asset that one party pays in one swap.
 pub(super) type RequiredFunds = Vec<(AssetType, Quantity)>;
 
-/// A request to reserve funds for swaps. Only the first swap can make the request wait or fail; the others are covered
-/// if their funds are free at that time.
+/// A request to reserve funds for one or more swaps. The request waits or fails only if the first swap cannot be
+/// funded. The remaining swaps are included if their funds are free at that time.
 #[derive(Debug)]
 pub(super) struct ReservationRequest {
     pub(super) swaps: Vec<RequiredFunds>,
@@ -22,25 +22,28 @@ pub(super) struct ReservationRequest {
     pub(super) reply: oneshot::Sender<Result<FundsReservation, Unsettled>>,
 }
 
-/// How much the `shards` strategy may claim for a reservation.
+/// Limits how much of a party's funds the `shards` strategy may lock for one reservation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ClaimMode {
-    /// Any positions, selected as for an ordinary payment.
+    /// Reserves the same positions that the strategy would select for an ordinary payment, however large they are.
     Any,
-    /// One position, if enough other funds stay free. Otherwise the exact amount.
+    /// Reserves one whole position if enough of the party's other funds remain available. Otherwise reserves only the
+    /// exact amount to pay.
     Shard,
-    /// The exact amount, which is split off first.
+    /// Reserves only the exact amount, after splitting that amount into its own position.
     Exact,
 }
 
-/// The result of a reservation's transaction, and a sender that the strategy drops once it has applied the result.
+/// The message that ends a funds reservation: the transaction's result, and an acknowledgement channel that the
+/// strategy closes after applying the result.
 pub(super) type ReservationEnd = (AttemptResult, oneshot::Sender<()>);
 
-/// Funds claimed for a transaction. Dropping the reservation releases them, so hold it for as long as a signed
-/// transaction can spend them. The exception is [`super::Swapper::abandon`].
+/// Funds that are reserved for one transaction. Dropping the reservation releases the funds, so hold it for as long as
+/// a signed transaction can spend them. Only [`super::Swapper::abandon`] releases them earlier.
 #[derive(Debug)]
 pub(crate) struct FundsReservation {
-    /// The reserved positions and grants, and the outputs to split from the change.
+    /// A draft transaction with the reserved positions and grants, and the new positions into which the change is
+    /// split.
     pub(super) funds: TransactionDraft,
     /// The indices of the swaps that the reservation pays for, in ascending order. Always starts with 0.
     pub(super) covered_swaps: Vec<usize>,
@@ -51,13 +54,14 @@ impl FundsReservation {
     /// The result to report if the reservation's transaction was never sent.
     pub(super) const UNUSED: AttemptResult = AttemptResult::Failed(Unsettled::Stopped);
 
-    /// Puts the funds into a transaction.
+    /// Adds the reserved positions to `transaction` as inputs, and references the reserved grants.
     pub(crate) fn add_to(&self, transaction: &mut TransactionBuilder) {
         transaction.spend_all(&self.funds.claim);
         self.funds.grants.iter().for_each(|grant| _ = transaction.under_grant(grant));
     }
 
-    /// As [`Self::conclude`], for an atomic group of two in which the second member spends the first output of `first`.
+    /// Ends the reservation and applies the outcome of a two-transaction atomic group to the strategy's funds. In the
+    /// group, `first` spends the reserved funds, and the second transaction spends output 0 of `first`.
     pub(crate) async fn conclude_chain(self, owner: &Swapper, first: &Body, mut outcome: Outcome) {
         if let Outcome::Committed { record, .. } = &mut outcome {
             (record.transaction, record.sequence) =

@@ -10,14 +10,14 @@ use crate::connection::signer::Signer;
 /// The assets whose positions a strategy uses. Strategies of one party do not compete if their scopes do not overlap.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AssetScope {
-    /// Only the listed assets.
+    /// The strategy uses only the listed assets.
     Only(BTreeSet<AssetType>),
-    /// All assets except the listed assets.
+    /// The strategy uses every asset except the listed assets.
     Except(BTreeSet<AssetType>),
 }
 
 impl AssetScope {
-    /// Every asset.
+    /// The scope that includes every asset.
     pub const ALL: Self = Self::Except(BTreeSet::new());
 
     /// Whether the asset is in the scope.
@@ -33,7 +33,7 @@ impl AssetScope {
 /// The party whose funds a strategy spends, and the assets that it may use.
 #[derive(Debug, Clone)]
 pub struct StrategyOwner {
-    /// Signs for the party.
+    /// The signer for the party's transactions.
     pub signer: Arc<dyn Signer>,
     /// The assets that the strategy may use. It ignores the party's other holdings.
     pub assets: AssetScope,

@@ -1,7 +1,8 @@
-//! Chooses which positions pay for which requests. This is the main difference between most strategies.
+//! Input selection: chooses which positions pay for which requests. Most contention strategies differ mainly in this
+//! choice.
 //!
-//! In: the free positions, and the requests at the head of a queue. Out: how many of these requests go into the next
-//! transaction, which positions it claims, and which it creates. Nothing here claims positions or waits.
+//! Given the free positions and the requests at the head of a queue, this module decides how many requests the next
+//! transaction includes, and which positions it spends and creates. The module never reserves positions or waits.
 
 use std::collections::BTreeSet;
 
@@ -20,28 +21,31 @@ use crate::transaction::faults::Shortage;
 const EXTRA_MERGE_INPUTS_MAX: usize = 16;
 /// The maximum number of positions into which a transaction splits its change.
 const SPLIT_OUTPUTS_MAX: usize = 1_000;
-/// The most out-of-range positions that one transaction rebalances.
+/// The maximum number of inputs in a rebalancing transaction, which replaces a party's undersized and oversized
+/// positions.
 const REBALANCE_INPUTS_MAX: usize = 256;
 
-/// How positions are chosen.
+/// The algorithm that selects a transaction's input positions.
 #[derive(Debug)]
 pub(super) enum Selector {
-    /// All positions of an asset, so that they are merged whenever one is used.
+    /// Selects all positions of the asset, so that every payment also merges them.
     AllPositions,
-    /// The largest positions, even if another transaction is using them.
+    /// Selects the largest positions, even if another transaction is using them.
     IgnoreClaims,
-    /// Selects one position from a pool of about `target` positions of similar size.
+    /// Divides the funds into about `target_count` positions of similar size, and selects one of them for each
+    /// transaction.
     Shards {
-        /// The number of positions.
+        /// The number of positions that the pool should contain.
         target: usize,
     },
-    /// The smallest sufficient position of a pool with sizes between p99 and twice that. Larger requests use one remainder.
+    /// Selects the smallest sufficient position from a pool in which each position holds one to two times the p99
+    /// request size. Larger requests are paid from a single position that holds the remaining funds.
     Sized(SizedPool),
     /// Selects no positions, and instead creates a negative position under a grant.
     Bookkeeping,
 }
 
-/// The pool of [`Selector::Sized`].
+/// The state of [`Selector::Sized`], which maintains a pool of positions whose sizes match recent requests.
 #[derive(Debug)]
 pub(super) struct SizedPool {
     pub(super) target: usize,
@@ -69,7 +73,7 @@ impl Demand<'_> {
 pub(super) struct TransactionLimits {
     /// The maximum number of requests in the transaction.
     pub(super) items_max: usize,
-    /// The maximum number of positions that the transaction may claim.
+    /// The maximum number of input positions in the transaction.
     pub(super) inputs_max: usize,
 }
 
@@ -86,22 +90,24 @@ pub(super) struct Selection {
 /// The reason why funds cannot be selected for a queue's first request.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum NotSelected {
-    /// Open transactions have claimed the funds. Wait until these are free again.
+    /// The funds are reserved for transactions in flight, so the request must wait until they are released.
     Wait,
     /// The funds are too fragmented for one transaction, so this merge must be sent first.
     Merge(Selection),
-    /// A position of `amount` must be split off first. It will pay for the first `items` requests.
+    /// A position of exactly `amount` must first be split off, to pay for the first `items` requests.
     Split { asset: AssetType, amount: Quantity, items: usize },
     /// The first request cannot be paid.
     InsufficientFunds(Shortage),
-    /// The first request belongs in the remainder's queue.
+    /// No pooled position can pay the first request. The request must move to the remainder queue, which is paid from
+    /// the one large position that holds the party's remaining funds.
     MoveToRemainderQueue,
-    /// There is no grant for the asset.
+    /// The party has no grant (an issuer's permission to hold negative positions) for a required asset.
     NoGrant,
 }
 
 impl Selector {
-    /// Chooses the queue for a request, and records the request's size if the pool is sized.
+    /// Chooses the queue for a request. [`Self::Sized`] also adds the request's amount to its estimate of request
+    /// sizes.
     pub(super) fn queue_for(&mut self, item: &PendingRequest) -> QueueKind {
         if let Some((reservation, _)) = item.reservation_request() {
             if let Self::Sized(pool) = self {
@@ -151,8 +157,8 @@ impl Selector {
         }
     }
 
-    /// Like [`Self::select`], but falls back on the pool's remainder position directly, because a reservation does not
-    /// change queues.
+    /// Selects the input positions for a funds reservation. If no pooled position is large enough, this falls back
+    /// immediately to the position that holds the remaining funds, because a reservation cannot be requeued.
     pub(super) fn select_for_reservation(
         &self,
         funds: &Funds,
@@ -167,8 +173,8 @@ impl Selector {
     }
 }
 
-/// Small positions to merge into a transaction that receives the same assets, which saves a separate transaction. Takes free
-/// positions except the largest, which stays available for payments.
+/// Returns extra inputs to merge with the funds that a transaction receives, which saves a separate merge transaction.
+/// The largest free position of each asset is excluded, so that it stays available for payments.
 pub(super) fn positions_to_merge(
     funds: &Funds,
     received: &BTreeSet<AssetType>,
@@ -176,7 +182,7 @@ pub(super) fn positions_to_merge(
     bounds: TransactionLimits,
 ) -> Vec<LiveOutput> {
     let inputs_left = bounds.inputs_max.saturating_sub(selection.claim.len()).min(EXTRA_MERGE_INPUTS_MAX);
-    // the asset's total may double, and has to fit in 128 bits
+    // Skip an asset if twice its total would overflow 128 bits, because the received funds may double the total.
     let cannot_overflow = |asset: &&AssetType| {
         let total = funds.stock(asset).total();
         total.checked_add(total).is_some()
@@ -198,7 +204,7 @@ fn single_asset_prefix<'a, 'b>(items: &'a [Demand<'b>]) -> Option<(AssetType, &'
     (count > 0).then(|| (asset, items.split_at(count).0))
 }
 
-/// The funds that these requests need together, by asset.
+/// Returns the total amount of each asset that the requests need.
 fn total_needs(items: &[Demand<'_>]) -> Vec<(AssetType, Quantity)> {
     let mut needs = std::collections::BTreeMap::new();
     for (asset, quantity) in items.iter().flat_map(|item| item.needs) {
@@ -208,7 +214,8 @@ fn total_needs(items: &[Demand<'_>]) -> Vec<(AssetType, Quantity)> {
     needs.into_iter().collect()
 }
 
-/// How many of these requests `funds` can pay, in order, and their sum. All have to be of the same asset.
+/// Returns the number of leading requests that `funds` can pay, and their total amount. All requests must be for the
+/// same asset.
 fn payable_prefix(items: &[Demand<'_>], funds: Quantity) -> (usize, Quantity) {
     let mut total = Quantity::ZERO;
     for (count, item) in items.iter().enumerate() {
@@ -224,8 +231,8 @@ pub(super) fn total_of(outputs: &[LiveOutput]) -> Quantity {
     outputs.iter().map(quantity_of).fold(Quantity::ZERO, sum)
 }
 
-/// The next step if funds cannot be covered now: wait for open transactions, merge positions, or fail. Funds in proposals are
-/// not waited for, because the other parties decide when a proposal ends.
+/// Decides how to handle a shortage of funds: wait for transactions in flight, merge positions, or fail. A request
+/// never waits for funds locked in proposals, because other parties decide when a proposal ends.
 fn action_for_shortage(funds: &Funds, asset: &AssetType, shortage: Shortage, bounds: TransactionLimits) -> NotSelected {
     match shortage {
         Shortage::Locked { wanted, free, claimed, .. } if sum(free, claimed) >= wanted => NotSelected::Wait,
@@ -234,7 +241,8 @@ fn action_for_shortage(funds: &Funds, asset: &AssetType, shortage: Shortage, bou
     }
 }
 
-/// Selects the next merge that brings fragmented funds closer to paying `required` in one transaction.
+/// Plans the next transaction that merges small positions, so that `required` can eventually be paid with at most
+/// `inputs_max` inputs.
 pub(super) fn plan_merge(funds: &Funds, asset: &AssetType, required: Quantity, inputs_max: usize) -> Selection {
     let Merge { inputs, split_amount: piece } =
         Merge::plan(funds.free(asset).rev().copied(), required, inputs_max.max(2));
@@ -245,8 +253,8 @@ pub(super) fn plan_merge(funds: &Funds, asset: &AssetType, required: Quantity, i
     }
 }
 
-/// Requests a merge of the asset with the most claimed positions. Used when earlier assets have exhausted the input
-/// limit.
+/// Requests a merge of the asset that has the most selected positions. This is needed when a multi-asset request
+/// reaches the input limit before all of its assets are funded.
 fn merge_most_numerous(claim: &[LiveOutput]) -> NotSelected {
     let by_asset = claim.chunk_by(|one, next| one.contract.asset() == next.contract.asset());
     let claim = by_asset.max_by_key(|positions| positions.len()).unwrap_or_default().to_vec();
@@ -262,7 +270,7 @@ fn select_all_positions(
         let needs = total_needs(items.get(..*count).unwrap_or_default());
         needs.iter().all(|(asset, needed)| funds.stock(asset).free >= *needed)
     };
-    // usually the funds cover all requests; otherwise find the longest prefix that they cover
+    // Try all requests first, because the funds usually cover them. Otherwise take the longest prefix that can be paid.
     let count =
         if payable(&items.len()) { items.len() } else { (1..items.len()).take_while(payable).last().unwrap_or(1) };
     let needs = total_needs(items.get(..count).unwrap_or_default());
@@ -292,7 +300,7 @@ fn select_grants(funds: &Funds, items: &[Demand<'_>]) -> Result<Selection, NotSe
     Ok(Selection { request_count: count, grants, ..Selection::default() })
 }
 
-/// Covers one request that needs several assets, with the fewest positions of each.
+/// Selects inputs for the first request only, using the fewest positions of each asset that it needs.
 fn select_for_first_request(
     funds: &Funds,
     items: &[Demand<'_>],
@@ -322,8 +330,8 @@ fn select_shard(
     let (count, paid) = payable_prefix(items, shard.as_ref().map(quantity_of).unwrap_or_default());
     let (count, paid, mut claim) = match shard {
         Some(shard) if count > 0 => (count, paid, vec![shard]),
-        // no single free position is large enough, so the first request combines positions, and stays at the head until
-        // enough are free
+        // No single free position is large enough, so combine several for the first request. That request stays at the
+        // head of the queue until enough positions are free.
         _ => {
             let needed = items.first().map(|item| item.size()).unwrap_or_default();
             let claim = funds.select_inputs(&asset, needed, bounds.inputs_max);
@@ -346,7 +354,8 @@ fn select_shard(
     })
 }
 
-/// Chooses one position for each asset that holds exactly what is paid, so that the transaction has no change.
+/// Selects, for each asset, one position whose quantity equals the amount to pay, so that the transaction has no
+/// change.
 pub(super) fn select_exact(
     funds: &Funds,
     items: &[Demand<'_>],
@@ -355,7 +364,7 @@ pub(super) fn select_exact(
     let items = items.get(..bounds.items_max.min(items.len())).unwrap_or_default();
     let holding =
         |asset: &AssetType, amount| funds.smallest_at_least(asset, amount).filter(|it| quantity_of(it) == amount);
-    // called only to report insufficient funds
+    // Return early if the first request cannot be funded. The selection itself is not needed.
     select_for_first_request(funds, items, bounds)?;
     let Some((asset, items)) = single_asset_prefix(items) else {
         let needs =
@@ -386,8 +395,9 @@ pub(super) fn split_evenly(asset: AssetType, change: Quantity, count: usize) -> 
 }
 
 impl SizedPool {
-    /// Returns the remainder: the largest position, if it exceeds the pool's size range. Other oversized positions
-    /// still belong to the pool, and exist only because the size estimate has changed.
+    /// Returns the position that holds the funds outside the pool. This is the asset's largest position, provided that
+    /// it exceeds the pool's size range. Other oversized positions result from a changed size estimate, and still
+    /// belong to the pool.
     fn remainder(&self, funds: &Funds, asset: &AssetType) -> Option<OutputId> {
         let claimed = funds.claimed(asset).map(|output| (quantity_of(output), output.id));
         let free = funds.free(asset).next_back().map(|output| (quantity_of(output), output.id));
@@ -414,8 +424,8 @@ impl SizedPool {
             }
             count /= 2;
         }
-        // wait only if all pool positions are claimed; waiting for a larger position while others are free would delay
-        // later requests
+        // Wait only if every position in the pool is reserved. Waiting for a larger position while others are free
+        // would delay later requests.
         let some_free = funds.free(&asset).any(in_pool);
         let will_be_released = funds.claimed(&asset).any(|output| in_pool(output) && quantity_of(output) >= needed(1));
         if will_be_released && !some_free { Err(NotSelected::Wait) } else { Err(NotSelected::MoveToRemainderQueue) }
@@ -440,8 +450,9 @@ impl SizedPool {
         Ok(Selection { request_count: count, claim, split_outputs, grants: Vec::new() })
     }
 
-    /// The remainder, if it is free, and free positions that are out of range, largest first. Takes at most a quarter of the
-    /// pool, so that the rest stays usable however the estimate moves.
+    /// Returns the free positions to spend when rebalancing, largest first: the large position outside the pool, and
+    /// any undersized or oversized positions. At most a quarter of the pool is taken, so the rest stays usable if the
+    /// size estimate changes.
     fn positions_to_rebalance(&self, funds: &Funds, asset: &AssetType, inputs_max: usize) -> Vec<LiveOutput> {
         let remainder = self.remainder(funds, asset);
         let in_range = |output: &LiveOutput| {
@@ -455,8 +466,8 @@ impl SizedPool {
             .collect()
     }
 
-    /// Returns the outputs that refill the pool, as far as the change covers them. The rest of the change becomes the
-    /// remainder.
+    /// Returns the new positions to split from `change` to bring the pool towards its target count. Any leftover change
+    /// stays in one position.
     fn refill_outputs(
         &self,
         funds: &Funds,
@@ -476,12 +487,14 @@ impl SizedPool {
             return Vec::new();
         }
         let affordable = saturating::to_usize(change.minor_units() / piece);
-        // leave at least one pool position's worth for the remainder
+        // Create one position fewer than the change allows, so that the leftover change is at least as large as a pool
+        // position.
         let count = missing.min(affordable.saturating_sub(1)).min(SPLIT_OUTPUTS_MAX);
         vec![(*asset, Quantity::new(piece)); count]
     }
 
-    /// A transaction that only rebalances, if enough positions are out of range or missing.
+    /// Plans a transaction that restores the number and sizes of the pooled positions without paying any request.
+    /// Returns `None` if the pool is already close to its target.
     pub(super) fn rebalance(&self, funds: &Funds, asset: &AssetType, inputs_max: usize) -> Option<Selection> {
         if !self.sizes.new_position_size().is_positive() {
             return None;

@@ -1,7 +1,8 @@
 //! Estimates the 99th percentile of recent request sizes.
 //!
-//! Sizes are counted in generations of a few hundred requests, and the oldest generation is dropped when a new one
-//! starts. The estimate therefore adapts fully to a new distribution once all retained generations have been replaced.
+//! Sizes are recorded in a sliding window of histograms, each covering a few hundred requests. The oldest histogram is
+//! dropped when a new one starts, so the estimate adapts fully to a new distribution once all of them have been
+//! replaced.
 
 use std::collections::VecDeque;
 
@@ -9,14 +10,14 @@ use hdrhistogram::Histogram;
 use ledger::Quantity;
 use seams::saturating;
 
-/// The number of requests recorded in each histogram generation.
+/// The number of requests that each histogram in the sliding window records.
 const REQUESTS_PER_GENERATION: u64 = 256;
-/// The number of histogram generations retained: about two thousand requests, of which twenty are above the 99th
-/// percentile.
+/// The number of histograms in the sliding window. Together they cover about 2,000 requests, of which 20 are above the
+/// 99th percentile.
 const GENERATIONS_MAX: usize = 8;
-/// The estimate is updated after this many requests.
+/// The number of requests between updates of the percentile estimate.
 const REQUESTS_PER_UPDATE: u64 = 32;
-/// Sizes are counted to this many significant digits.
+/// The precision of the request size histograms, in significant digits.
 const SIGNIFICANT_DIGITS: u8 = 2;
 
 /// The 99th percentile of the sizes of recent requests.
@@ -32,7 +33,7 @@ impl SizeEstimate {
         Self { generations: VecDeque::from([new_histogram()]), observed: 0, p99: 0 }
     }
 
-    /// Counts the size of a request. Sizes beyond 64 bits count as the largest 64-bit number.
+    /// Records the size of a request, capped at `u64::MAX`.
     pub(super) fn observe(&mut self, size: Quantity) {
         let units = saturating::to_u64(size.minor_units().max(0));
         if self.generations.back().is_none_or(|newest| newest.len() >= REQUESTS_PER_GENERATION) {
@@ -65,17 +66,18 @@ impl SizeEstimate {
         self.p99 = all.value_at_quantile(0.99).max(1);
     }
 
-    /// The smallest position that belongs in the pool: the 99th percentile.
+    /// Returns the minimum size of a pooled position, which is the 99th percentile of request sizes.
     pub(super) fn position_size_min(&self) -> Quantity {
         Quantity::new(i128::from(self.p99))
     }
 
-    /// The largest position that belongs in the pool.
+    /// Returns the maximum size of a pooled position, which is twice the 99th percentile of request sizes.
     pub(super) fn position_size_max(&self) -> Quantity {
         Quantity::new(2 * i128::from(self.p99))
     }
 
-    /// The size of a new position for the pool. It is in the upper part of the range, so the position stays in range longer.
+    /// Returns the size of a new pooled position. The size is near the maximum, so that the position can pay more
+    /// requests before it becomes too small.
     pub(super) fn new_position_size(&self) -> Quantity {
         Quantity::new(7 * i128::from(self.p99) / 4)
     }

@@ -1,8 +1,9 @@
 //! The `split` strategy, which splits one position into many to settle a burst of requests in parallel.
 //!
-//! A burst is a set of requests that arrive within a short time. They are distributed over the leaves of the plan's tree.
-//! Each position in the tree holds exactly what the leaves below it need, and each split is sent as soon as its parent has
-//! committed. The first transaction of the next burst merges what is left.
+//! A burst is a set of requests that arrive within a short time. The funds are split into a tree of positions, and the
+//! requests are distributed over its leaves. Each position holds exactly the amount that the leaves below it need, and
+//! each split is submitted as soon as its parent has committed. The first transaction of the next burst merges the
+//! leftover positions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,23 +30,23 @@ use super::request::{PendingRequest, Unsettled};
 use super::selection::{Selection, plan_merge, total_of};
 use crate::transaction::faults::Shortage;
 
-/// The most requests in one burst.
+/// The maximum number of requests that are collected and settled together as one burst.
 const BURST_MAX: usize = 10_000;
-/// The most positions that one split makes, in a transaction of about 100 KiB.
+/// The maximum number of positions that one split creates. A transaction with that many outputs takes about 100 KiB.
 const FAN_OUT_MAX: usize = 1_000;
-/// The most requests in one transaction.
+/// The maximum number of requests in one transaction.
 const BATCH_MAX: usize = 200;
 
-/// How bursts are planned.
+/// The settings for collecting a burst of requests and planning how to split the funds for it.
 #[derive(Debug, Clone)]
 pub(super) struct Planner {
-    /// The plan; `None` chooses the fastest according to the model.
+    /// A fixed split plan, or `None` to choose the fastest plan for each burst according to the cost model.
     pub(super) plan: Option<SplitPlan>,
     pub(super) model: CostModel,
     pub(super) gather_time: Duration,
 }
 
-/// Opens the strategy that gathers requests into bursts.
+/// Starts the `split` strategy's worker task, and returns the handle that accepts requests.
 #[compiled_once]
 pub(super) async fn open(
     sender: Arc<TransactionSender>,
@@ -69,11 +70,12 @@ struct BurstWorker {
     retries_max: u32,
 }
 
-/// The funds that are left after a part of the tree has been settled.
+/// The unspent positions and unsettled requests that are left after one branch of a recursive split of funds has
+/// finished.
 #[derive(Default)]
 struct Leftover {
     positions: Vec<LiveOutput>,
-    /// Requests to be retried.
+    /// The requests to retry together with the next group of incoming requests.
     items: Vec<PendingRequest>,
 }
 
@@ -95,7 +97,7 @@ impl BurstWorker {
             }
             let until = Instant::now() + self.planner.gather_time;
             while burst.len() < BURST_MAX {
-                // cancel safe: received requests are already in the burst
+                // The timeout loses no request, because `recv_many` appends directly to `burst`.
                 match timeout_at(until, arrivals.recv_many(&mut burst, BURST_MAX)).await {
                     Ok(0) | Err(_) => break,
                     Ok(_) => {}
@@ -127,8 +129,8 @@ impl BurstWorker {
         item.respond_failed(fault);
     }
 
-    /// Settles the requests that the party's positions can pay. Returns requests for the next burst: those to be retried, and
-    /// those that wait for positions which this burst uses.
+    /// Settles a burst (requests that arrived close together) as far as the party's funds allow. Returns the requests
+    /// to defer to the next burst, because they need a retry or their funds are in use.
     async fn settle_burst(&self, asset: AssetType, items: Vec<PendingRequest>) -> Vec<PendingRequest> {
         let mut unspent = match self.sender.read_unspent_outputs().await {
             Ok(unspent) => unspent,
@@ -189,7 +191,8 @@ impl BurstWorker {
         SplitTree { sender: Arc::clone(&self.sender), widths, batch, retries_max: self.retries_max }
     }
 
-    /// Why a burst cannot pay for a request. Only the burst itself uses the positions, so claimed ones count as free.
+    /// Returns the reason why the party cannot pay `required`. Reserved positions count as free, because only the
+    /// current burst of requests uses them.
     fn shortage(&self, asset: &AssetType, required: Quantity) -> Shortage {
         let stock = self.funds.lock().stock(asset);
         let (free, claimed, allocated) = (stock.total(), Quantity::ZERO, stock.allocated);
@@ -202,8 +205,8 @@ impl BurstWorker {
         }
     }
 
-    /// Claims the largest positions, using at most half of a transaction's inputs so that the rest remain for requests.
-    /// Merges first if those positions are insufficient and the party has more.
+    /// Reserves the party's largest positions to cover `needed`, merging positions first if necessary. At most half of
+    /// a transaction's input limit is used, which leaves room for the requests' own inputs.
     async fn claim_funds(&self, asset: &AssetType, needed: Quantity) -> Result<Vec<LiveOutput>, Unsettled> {
         loop {
             let Selection { claim, split_outputs, .. } = {
@@ -226,7 +229,7 @@ impl BurstWorker {
         }
     }
 
-    /// Applies the result of a transaction without requests.
+    /// Updates the tracked funds with the result of a merge or refund transaction, which settles no requests.
     fn apply_result(&self, draft: TransactionDraft, result: AttemptResult) -> Result<(), Unsettled> {
         let mut funds = self.funds.lock();
         match result {
@@ -239,7 +242,7 @@ impl BurstWorker {
                 metrics.upkeep += 1;
                 Ok(())
             }
-            // positions that still exist show up in the next refresh
+            // Treat all inputs as spent. The next refresh from the ledger restores any that are still unspent.
             AttemptResult::LostRace(..) | AttemptResult::Unknown(..) => {
                 funds.spend(&draft.claim);
                 Err(fault_of(result))
@@ -254,7 +257,7 @@ impl BurstWorker {
 
 struct SplitTree {
     sender: Arc<TransactionSender>,
-    /// The number of positions on each level.
+    /// The number of positions on each level of the split tree.
     widths: Arc<[usize]>,
     batch: usize,
     retries_max: u32,
@@ -322,7 +325,8 @@ impl SplitTree {
                 let change = Leftover { positions: own_positions.collect(), items: Vec::new() };
                 join_all(below).await.into_iter().flatten().fold(change, Leftover::merge)
             }
-            // nothing was settled; the next burst rereads the holdings from the ledger
+            // The split failed or has an unknown outcome, so no request was settled. The next burst rereads the
+            // holdings from the ledger.
             (draft, result) => {
                 let fault = fault_of(result);
                 let positions = if is_claim_lost(&fault) { Vec::new() } else { draft.claim };
@@ -332,7 +336,8 @@ impl SplitTree {
         }
     }
 
-    /// Settles batches one after another on one position.
+    /// Settles the requests of one leaf of the split tree in consecutive transactions, each of which spends the
+    /// previous transaction's change.
     async fn settle_leaf(&self, mut claim: Vec<LiveOutput>, items: Vec<PendingRequest>) -> Leftover {
         let mut left = Leftover::default();
         let mut waiting: std::collections::VecDeque<PendingRequest> = items.into();
@@ -369,7 +374,7 @@ impl SplitTree {
                     }
                     draft.items.into_iter().rev().for_each(|item| waiting.push_front(item));
                 }
-                // halve the batch until the request at fault is alone
+                // Halve the batch size and retry, to isolate the request that causes the failure.
                 AttemptResult::Failed(ref fault)
                     if size > 1 && !fault.is_node_failure() && !may_succeed_later(fault) =>
                 {
@@ -391,15 +396,16 @@ impl SplitTree {
         left
     }
 
-    /// For requests whose transaction failed or has an unknown outcome: returns those that may be retried, and fails the
-    /// others.
+    /// Handles the requests of a transaction that failed or has an unknown outcome. Returns the requests that may be
+    /// retried, and fails the others.
     fn retry_or_fail(&self, items: Vec<PendingRequest>, fault: Unsettled) -> Vec<PendingRequest> {
         let unknown = matches!(fault, Unsettled::Unknown { .. });
         let may_retry = !unknown && is_claim_lost(&fault) || may_succeed_later(&fault);
         self.retry_if(may_retry, items, &fault)
     }
 
-    /// Like [`Self::retry_or_fail`], for requests that were queued behind the failed transaction and were never sent.
+    /// Handles unsent requests that were queued behind a failed transaction. Returns the requests that may be retried,
+    /// and fails the others.
     fn retry_or_fail_unsent(&self, items: Vec<PendingRequest>, fault: Unsettled) -> Vec<PendingRequest> {
         let may_retry = is_claim_lost(&fault) || may_succeed_later(&fault);
         let fault = if let Unsettled::Unknown { problem, .. } = fault { Unsettled::Refused(problem) } else { fault };
@@ -433,7 +439,7 @@ fn fault_of(result: AttemptResult) -> Unsettled {
     }
 }
 
-/// Whether the claimed positions have been, or may have been, spent.
+/// Returns whether the failure means that the transaction's inputs are, or may be, spent.
 fn is_claim_lost(fault: &Unsettled) -> bool {
     matches!(
         fault,

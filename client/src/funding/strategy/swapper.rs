@@ -5,7 +5,7 @@
 //! A: offer ─► claims ─► OpenOffer ───────────────── SwapOffer ─► B: accept ─► claims, checks, signs ─► outbox
 //! A: outbox ◄─ signs ◄─ checks ◄─ OpenOffer::settle ◄─ SwapAcceptance ─┘            └─► looks the outcome up
 //! ```
-//! Invariant: claimed funds can be released early only before the party signs. After signing, they stay claimed until
+//! Invariant: reserved funds can be released early only before the party signs. After signing, they stay reserved until
 //! the outcome is known.
 
 use std::sync::Arc;
@@ -29,25 +29,27 @@ use crate::transaction::outcome::Outcome;
 use crate::transaction::prepared::{Prepared, SignedTransaction};
 use crate::transaction::swap::{SwapAcceptance, SwapFault, SwapOffer, SwapShare, check_terms, other_party};
 
-/// The default validity of an offer. It is shorter than the default time that requests wait for funds, so they survive
-/// a counterparty that never responds.
+/// The default validity period of an offer. It is shorter than the default time that other requests wait for funds, so
+/// an unresponsive counterparty does not make those requests time out.
 const DEFAULT_OFFER_VALIDITY: Duration = Duration::from_secs(20);
-/// How far the clock of the party that offers may be ahead, in milliseconds.
+/// The maximum time by which the offering party's clock may be ahead of the local clock, in milliseconds.
 const CLOCK_SKEW_MS_MAX: u64 = 5_000;
 
 /// One party's options for a swap between two processes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SwapOptions {
-    /// The party's references. If it has used one before, the swap is rejected with [`ledger::Rejection::NoteRepeated`].
+    /// The party's references (idempotency keys) for the swap. Reusing a reference causes the rejection
+    /// [`ledger::Rejection::NoteRepeated`].
     pub references: Vec<SettlementReference>,
-    /// How long the party's funds may be claimed. The party's own offers are valid for this long, and it refuses offers
-    /// whose validity exceeds this by more than five seconds. Default: 20 s.
+    /// How long the swap may reserve the party's funds. The party's own offers are valid for this period, and it
+    /// refuses offers that exceed the period by more than five seconds. Default: 20 s.
     pub validity: Duration,
-    /// The swap must not be valid beyond this log time.
+    /// An optional upper bound on the swap's expiry time.
     pub(crate) not_after: Option<LogTime>,
-    /// Whether the offering caller checks acceptances against the counterparty's policy itself. If so, it is notified
-    /// immediately when the ledger refuses the signatures.
+    /// Whether the caller that makes the offer handles key rotation by the counterparty. If true, the caller checks
+    /// acceptances against the counterparty's signing policy, and is notified immediately if the ledger refuses the
+    /// signatures.
     pub(crate) handles_rotation: bool,
 }
 
@@ -58,14 +60,14 @@ impl Default for SwapOptions {
 }
 
 impl SwapOptions {
-    /// Adds a reference.
+    /// Adds a reference with which this party identifies the swap.
     #[must_use]
     pub fn with_reference(mut self, reference: SettlementReference) -> Self {
         self.references.push(reference);
         self
     }
 
-    /// Sets the validity.
+    /// Sets how long the swap may reserve the party's funds.
     #[must_use]
     pub fn valid_for(self, validity: Duration) -> Self {
         Self { validity, ..self }
@@ -89,8 +91,9 @@ pub(super) struct Pacing {
     pub(super) retries_max: u32,
 }
 
-/// Pays a party's side of swaps out of its strategy's funds ([`super::Strategy::swapper`]): with a party in another process
-/// ([`Self::offer`], [`Self::accept`]), or in this one ([`super::JointSwaps`]).
+/// A handle that funds one party's side of swaps, created by [`super::Strategy::swapper`]. Use [`Self::offer`] and
+/// [`Self::accept`] for a counterparty in another process, or [`super::JointSwaps`] for a counterparty in the same
+/// process.
 #[derive(Debug, Clone)]
 pub struct Swapper {
     pub(super) sender: Arc<TransactionSender>,
@@ -100,20 +103,20 @@ pub struct Swapper {
     pub(super) limits_claims: bool,
 }
 
-/// A swap offer whose funds are claimed. The funds become free when the offer is released, is dropped or expires.
+/// A swap offer whose funds are reserved. The funds become free when the offer is released, is dropped or expires.
 #[derive(Debug)]
 #[must_use = "dropping an offer releases it"]
 pub struct OpenOffer {
     offer: SwapOffer,
     context: Context,
     acceptance_sender: oneshot::Sender<(Prepared, Reply)>,
-    /// Closed once the claims have ended.
+    /// A channel that closes when the offer's funds are no longer reserved.
     funds_released: oneshot::Receiver<()>,
 }
 
 impl Swapper {
-    /// Limits the funds that a swap claims, so that a slow counterparty cannot block the party's other requests. See
-    /// [`ClaimMode`].
+    /// Limits the funds that each swap reserves, so that a slow counterparty cannot block the party's other requests.
+    /// See [`ClaimMode`].
     pub(crate) fn with_limited_claims(self) -> Self {
         Self { limits_claims: true, ..self }
     }
@@ -124,7 +127,7 @@ impl Swapper {
         self.sender.party()
     }
 
-    /// Claims the funds for this party's legs, and makes the offer for the other party. Nothing is signed or sent.
+    /// Reserves the funds for this party's legs, and creates the offer for the other party. Nothing is signed or sent.
     ///
     /// # Errors
     /// If the terms are not between this party and exactly one other, or this party cannot pay.
@@ -134,7 +137,7 @@ impl Swapper {
         other_party(&terms, &self.party())?;
         let reservation = self.reserve_for_swap(&terms, options, options.validity).await?;
         let context = self.sender.client.context().await?;
-        // half of the ledger's maximum, as for any transaction
+        // Cap the validity period at half of the ledger's maximum, as for any other transaction.
         let validity = saturating::millis(options.validity).min(context.limits.validity_ms_max / 2);
         let now = self.sender.client.now();
         let context = Context { valid_until: now.plus_millis(validity), ..context }.not_after(options.not_after);
@@ -150,10 +153,10 @@ impl Swapper {
         Ok(OpenOffer { offer, context, acceptance_sender: accepted, funds_released })
     }
 
-    /// Claims the funds for this party's legs, checks the transaction against the `agreed` terms, signs it and stores
-    /// it in the outbox. Returns the acceptance to send to the other party, and a future for the result. The future
-    /// resolves even if that party never submits, with [`ledger::Rejection::Expired`]. The funds stay claimed until
-    /// then.
+    /// Reserves the funds for this party's legs, checks the transaction against the `agreed` terms, signs it and stores
+    /// it in the outbox. Returns the acceptance to send to the other party, and a future for the result. If that party
+    /// never submits, the future resolves with [`ledger::Rejection::Expired`]. The funds stay reserved until the future
+    /// resolves.
     ///
     /// # Errors
     /// If the offer is not as agreed, has expired or is valid for too long, or this party cannot pay.
@@ -174,14 +177,16 @@ impl Swapper {
         let reserving = self.reserve_for_swap(agreed, options, self.time_until(valid_until)?);
         let reservation = timeout(self.time_until(valid_until)?, reserving).await;
         let reservation = reservation.map_err(|_elapsed| SwapFault::Expired { valid_until })??;
-        // this party does not submit, so it would not notice that its signatures are retired
+        // Refresh the signing policy first. The accepting party does not submit the transaction, so it would not
+        // otherwise learn that its keys are retired.
         client.refresh_policy(&party).await?;
         let signed =
             self.sender.sign(offer.complete(&context, agreed, &self.swap_share(&reservation, options))?).await?;
         let acceptance = SwapAcceptance::new(&signed, &party)?;
         let (transaction, body) = signed.into_partly_signed();
         if let Some(outbox) = &self.sender.outbox {
-            // a copy left in the outbox after a failed write is harmless, because the signature was never shared
+            // Store the transaction in the outbox. If a failed write leaves a copy there, the copy is harmless, because
+            // the signature has not been shared.
             let stored = outbox.keep(&transaction).await;
             stored.map_err(|fault| Problem::new(ProblemKind::Cancelled, fault.to_string()))?;
         }
@@ -194,8 +199,9 @@ impl Swapper {
         Ok((acceptance, settlement))
     }
 
-    /// Releases a reservation whose transaction is waiting for another party's current keys, so that this party's other
-    /// requests can proceed. If that transaction commits after all, those requests lose a race and are retried.
+    /// Releases reserved funds early when their transaction is blocked by the counterparty's key rotation, so that this
+    /// party's other requests can proceed. If the blocked transaction commits later, those requests find their inputs
+    /// spent and are retried.
     pub(super) async fn abandon(&self, reservation: FundsReservation) {
         reservation.release().await;
         // refresh the policy, so that if this party's keys are retired, its next attempt fails before anything is sent
@@ -222,7 +228,7 @@ impl Swapper {
             .with_change_positions(reservation.funds.split_outputs.clone())
     }
 
-    /// The sum of this party's legs, by asset.
+    /// Returns the total amount of each asset that this party pays under `terms`.
     pub(super) fn required_funds(&self, terms: &Terms) -> Result<RequiredFunds, BuildFault> {
         let party = self.party();
         let own_legs = (0..).zip(&terms.legs).filter(|(_, leg)| leg.payer == party).map(|(number, _)| number);
@@ -236,7 +242,8 @@ impl Swapper {
         options: &SwapOptions,
         validity: Duration,
     ) -> Result<FundsReservation, Unsettled> {
-        // a payment that needs the rest of a shard waits for the swap, which must therefore end before the payment's timeout
+        // Reserve a whole position only for a short-lived swap. Other payments may have to wait for that position, and
+        // would time out behind a long-lived swap.
         let claim = match (
             self.limits_claims,
             saturating::millis(validity) <= saturating::millis(DEFAULT_OFFER_VALIDITY) + CLOCK_SKEW_MS_MAX,
@@ -281,7 +288,8 @@ impl Swapper {
         claim: ClaimMode,
     ) -> Result<FundsReservation, Unsettled> {
         let (reply, reservation) = oneshot::channel();
-        // if the task is gone, the reply is dropped
+        // Ignore a send error. If the strategy's task has exited, the reply channel closes and the call returns
+        // `Stopped`.
         let _sent = self.requests.send(PendingRequest::for_reservation(
             first.clone(),
             ReservationRequest { swaps, claim, reply },
@@ -293,14 +301,15 @@ impl Swapper {
 }
 
 impl OpenOffer {
-    /// The message for the other party.
+    /// Returns the offer message to send to the other party.
     #[must_use]
     pub const fn offer(&self) -> &SwapOffer {
         &self.offer
     }
 
     /// Checks that the other party's acceptance matches the offer, then signs and submits the swap, as
-    /// [`super::Strategy::settle`] does. The transaction is not retried after a lost race: offer the same terms again.
+    /// [`super::Strategy::settle`] does. The swap is not retried if another transaction spends one of its inputs first:
+    /// offer the same terms again.
     ///
     /// # Errors
     /// If the acceptance does not match the offer or arrives too late. Nothing was signed, and the offer is released.
@@ -319,7 +328,8 @@ impl OpenOffer {
     }
 }
 
-/// A swap that counts as an open request. However it ends, it is counted as settled or failed.
+/// A guard that counts a swap against the limit on open requests. Dropping the guard records the swap as settled or
+/// failed in the metrics.
 struct OpenSwap {
     sender: Arc<TransactionSender>,
     is_settled: bool,
@@ -335,7 +345,8 @@ impl Drop for OpenSwap {
 }
 
 impl OpenSwap {
-    /// Keeps an offer's claims until it is accepted and has an outcome, is given up, or expires.
+    /// Holds an offer's reserved funds until the offer is cancelled or expires. If an acceptance arrives first, signs
+    /// and submits the swap, and holds the funds until its outcome.
     async fn hold_offer(
         self,
         reservation: FundsReservation,
@@ -421,7 +432,7 @@ impl OpenSwap {
     }
 }
 
-/// The result of a swap whose transaction had this outcome.
+/// Converts the outcome of a swap's transaction to the result for the caller.
 pub(super) fn outcome_to_result(outcome: Outcome) -> Result<Settled, Unsettled> {
     match outcome {
         Outcome::Committed { record, batch } => Ok(Settled {

@@ -8,40 +8,40 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The ratio of smoothed to minimum latency above which the ledger counts as overloaded. A distant ledger does not
-/// exceed it, because its minimum latency is also high.
+/// The ratio of smoothed to minimum latency above which the ledger is considered overloaded. Network distance alone
+/// does not raise this ratio, because it also raises the minimum latency.
 const OVERLOAD_FACTOR: u32 = 10;
-/// At least this many requests may be open, however long they take: enough for large bundles at several nodes.
+/// The minimum size of the congestion window, in requests. It is enough to fill large bundles at several nodes.
 const REQUESTS_MIN: usize = 8_192;
 /// The smoothing factor of the latency average: each new sample has a weight of 1 divided by this value.
 const SMOOTHING_DIVISOR: u32 = 8;
-/// At each adjustment of the limit, the recorded minimum latency grows by 1 part in this value, so an old minimum
-/// expires within about an hour. This adapts to a changed network route, but slowly enough that overload is not
-/// mistaken for a route change.
+/// Controls how fast the recorded minimum latency drifts upwards: each window adjustment adds `minimum / divisor`. A
+/// stale minimum expires within about an hour, so the window adapts to a slower network route but still detects
+/// overload.
 const MIN_LATENCY_DECAY: u32 = 16_384;
 
-/// The resolution of timers.
+/// The resolution of Tokio's timers.
 const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
 
 /// Adapts the limit on in-flight transactions to their observed latency.
 #[derive(Debug)]
 pub(super) struct CongestionWindow {
-    /// Requests in a full transaction.
+    /// The maximum number of requests in one transaction.
     batch: usize,
     open_max: usize,
     limit: usize,
-    /// The smoothed duration of recent transactions; `None` before the first one has ended.
+    /// The moving average of transaction latency, or `None` until the first transaction finishes.
     latency: Option<Duration>,
-    /// The shortest duration of a transaction that was at least half full.
+    /// The lowest observed latency among transactions that carried at least half of the maximum number of requests.
     min_latency: Option<Duration>,
-    /// When the limit was last adjusted.
+    /// The time at which the in-flight limit was last adjusted.
     adjusted_at: Option<Instant>,
-    /// When a transaction with several requests last ended.
+    /// The time at which a transaction with more than one request last finished.
     last_batch_finished_at: Option<Instant>,
 }
 
 impl CongestionWindow {
-    /// Allows at most `open_max` transactions, of up to `batch` requests each.
+    /// Creates a window with the given limits on requests per transaction and on transactions in flight.
     pub(super) const fn new(batch: usize, open_max: usize) -> Self {
         Self {
             batch,
@@ -54,17 +54,17 @@ impl CongestionWindow {
         }
     }
 
-    /// How many transactions may be open.
+    /// Returns the current limit on transactions in flight.
     pub(super) const fn limit(&self) -> usize {
         self.limit
     }
 
-    /// Returns how long the first of the `waiting` requests waits for more requests: at most `linger_max`, and at most
-    /// half the transaction latency.
+    /// Returns how long to wait for more requests before sending a transaction: at most `linger_max`, and at most half
+    /// the transaction latency.
     ///
-    /// A single request does not wait, unless a transaction is in flight or a multi-request transaction has just
-    /// finished, whose callers are about to send more. Timers fire late rather than early, so a wait shorter than the
-    /// timer resolution is skipped if nothing is in flight.
+    /// A lone request waits only if more are likely to follow, because a transaction is in flight or a multi-request
+    /// transaction has just finished. Timers fire late rather than early, so a wait shorter than the timer resolution
+    /// is skipped if nothing is in flight.
     pub(super) fn linger(&self, linger_max: Duration, open: usize, waiting: usize, now: Instant) -> Duration {
         let half = self.latency.map(|latency| latency / 2);
         let linger = half.map_or(linger_max, |half| linger_max.min(half));
@@ -77,10 +77,11 @@ impl CongestionWindow {
         }
     }
 
-    /// Records the latency of a finished transaction with `requests` requests, and adjusts the limit. `open`
-    /// transactions were in flight.
+    /// Records the latency of a finished transaction, and adjusts the in-flight limit. `request_count` is the number of
+    /// requests in that transaction, and `in_flight_count` is the number of transactions that were in flight.
     pub(super) fn record_completion(&mut self, requests: usize, open: usize, latency: Duration, now: Instant) {
-        // one eighth of the new value and seven eighths of the old one, as is usual for round-trip times (RFC 6298)
+        // Update the moving average, giving the new sample a weight of one eighth as TCP does for round-trip times (RFC
+        // 6298).
         let smoothed =
             self.latency.map_or(latency, |before| (before * (SMOOTHING_DIVISOR - 1) + latency) / SMOOTHING_DIVISOR);
         self.latency = Some(smoothed);
@@ -92,7 +93,8 @@ impl CongestionWindow {
         }
         let min_latency = self.min_latency.map_or(latency, |min_latency| latency.min(min_latency));
         self.min_latency = Some(min_latency);
-        // an adjustment shows only in transactions that were sent after it, so wait until one of those has ended
+        // Adjust the limit at most once per round trip, because an adjustment affects only transactions that are sent
+        // after it.
         if self.adjusted_at.is_some_and(|adjusted_at| now < adjusted_at + smoothed) {
             return;
         }
@@ -116,8 +118,8 @@ mod tests {
 
     const MILLI: Duration = Duration::from_millis(1);
 
-    /// Sends as much as the window allows to a ledger where a transaction takes at least `min_latency`, and which handles
-    /// `per_second`. Returns the limit after each round.
+    /// Simulates a full window against a ledger with a base latency of `min_latency` and a throughput of `per_second`
+    /// transactions. Returns the window's limit after each round trip.
     fn limits_under_load(batch: usize, min_latency: Duration, per_second: u32) -> Vec<usize> {
         let mut window = CongestionWindow::new(batch, 4_096);
         let mut now = Instant::now();

@@ -26,9 +26,10 @@ pub(super) struct WalletSnapshot {
     pub(super) index: Index,
     /// Whether the snapshot includes the open proposals. Nodes of older versions cannot list proposals.
     pub(super) has_proposals: bool,
-    /// The head of the first page. Updates have to be applied from the next batch on.
+    /// The ledger head at which the first page of holdings was read. All later updates must be applied to the snapshot.
     pub(super) first_head: Head,
-    /// The newest head of all pages. The index is correct once updates up to it are applied.
+    /// The newest ledger head at which any page was read. The index is consistent once it has applied all updates up to
+    /// this head.
     pub(super) last_head: Head,
 }
 
@@ -55,8 +56,8 @@ pub(super) async fn take_snapshot(client: &Client, parties: &[Party]) -> Result<
     Ok(WalletSnapshot { index, has_proposals, first_head, last_head })
 }
 
-/// Adds all open proposals that name `party` to `index`. Returns the head of the newest page, or `None` if the node
-/// cannot list proposals.
+/// Adds all open proposals that involve `party` to `index`. Returns the newest head at which a page was read, or `None`
+/// if the node cannot list proposals.
 async fn read_proposals(
     client: &Client,
     party: &Party,
@@ -144,8 +145,9 @@ fn apply_update(wallet: &WalletInner, update: &Update, next_batch: &mut u64) {
     });
 }
 
-/// Empties the wallet after the ledger was restored from a backup. Returns the next batch to apply only if the original
-/// incarnation responds again, which happens if an endpoint led to another cluster while the correct nodes were down.
+/// Empties the wallet when the ledger appears to have been restored, and waits until the original cluster responds
+/// again. Returns the next batch to apply. The original cluster can return if the client only reached a different
+/// cluster during an outage.
 async fn suspend_after_restore(client: &Client, wallet: &WalletInner, problem: Problem) -> u64 {
     tracing::warn!(%problem, "the wallet has discarded its outputs");
     wallet.status.send_modify(|status| *status = Err(problem));
@@ -159,7 +161,7 @@ async fn suspend_after_restore(client: &Client, wallet: &WalletInner, problem: P
     }
 }
 
-/// Replaces the index by a new snapshot. Returns the first batch to apply to it.
+/// Rebuilds the wallet's index from a new snapshot of its holdings. Returns the number of the next batch to apply.
 async fn resync(client: &Client, wallet: &WalletInner) -> Result<u64, Problem> {
     let WalletSnapshot { mut index, has_proposals, first_head, last_head } =
         take_snapshot(client, &wallet.parties).await?;

@@ -1,4 +1,4 @@
-//! The wallet's data: outputs by identifier, by owner and by asset; holds on them; and open proposals.
+//! The wallet's in-memory index of unspent outputs (by id, owner and asset), their reservations, and open proposals.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeBounds;
@@ -11,8 +11,8 @@ use crate::connection::holdings::{Merge, select_inputs};
 use crate::transaction::faults::Shortage;
 use crate::transaction::total::Total;
 
-/// The tolerated lead of the client's clock over the ledger's, in milliseconds. With a larger skew, a hold is released
-/// too early, and the ledger rejects one of the transactions that compete for the output.
+/// The maximum time by which the client's clock may be ahead of the ledger's, in milliseconds. With a larger skew, a
+/// reserved output is released too early, and the ledger rejects one of the transactions that compete for it.
 const CLOCK_SKEW_MS_MAX: u64 = 60_000;
 
 /// The lowest possible output id, used as the lower bound of range queries.
@@ -35,7 +35,7 @@ pub(super) enum Hold {
 pub struct Balance {
     /// The sum of the free positions, including negative ones.
     pub free: Quantity,
-    /// The sum of the positions that are claimed, or that an open transaction may consume.
+    /// The sum of the positions that are reserved, or that a transaction in flight may consume.
     pub claimed: Quantity,
     /// The sum of the owner's funds that are locked in allocations. They are refunded if the terms do not settle.
     pub allocated: Quantity,
@@ -101,8 +101,8 @@ impl Index {
         }
     }
 
-    /// Moves the holds from the `previous` index into this index. Also moves the proposals, unless the new snapshot
-    /// lists proposals itself.
+    /// Moves the output reservations from the `previous` index into this index. Also moves the proposals, unless the
+    /// new snapshot lists proposals itself.
     pub(super) fn inherit_from(&mut self, previous: &mut Self, has_proposals: bool) {
         self.holds = std::mem::take(&mut previous.holds);
         self.holds.retain(|id, hold| *hold == Hold::Claimed || self.outputs.contains_key(id));
@@ -111,7 +111,7 @@ impl Index {
         }
     }
 
-    /// Drops all outputs and proposals. Holds remain, in case a later snapshot has the same outputs.
+    /// Drops all outputs and proposals. Output reservations remain, in case a later snapshot contains the same outputs.
     pub(super) fn clear(&mut self) {
         self.outputs.clear();
         self.positions.clear();
@@ -217,7 +217,8 @@ impl Index {
         if hold == Hold::Claimed || self.outputs.contains_key(&id) {
             self.holds.insert(id, hold);
         } else {
-            // the ledger's update arrived before the outcome
+            // Drop the reservation, because a ledger update removed the output before the transaction's outcome
+            // arrived.
             self.holds.remove(&id);
         }
     }
@@ -226,7 +227,7 @@ impl Index {
         self.holds.remove(id);
     }
 
-    /// Returns the output with this id if it is unspent and has no hold.
+    /// Returns the output with this id if it is unspent and not reserved.
     pub(super) fn free_output(&self, id: &OutputId) -> Option<LiveOutput> {
         self.outputs.get(id).filter(|_| !self.holds.contains_key(id)).copied()
     }
@@ -306,8 +307,8 @@ impl Index {
         selected.ok_or_else(|| self.shortage(owner, asset, required))
     }
 
-    /// Returns the next merge to submit if the free positions cover `required`, but only with more than `inputs_max`
-    /// inputs.
+    /// Plans the next merge of small positions. Returns `None` unless the free positions cover `required` and paying it
+    /// would take more than `inputs_max` inputs.
     pub(super) fn next_merge(
         &self,
         owner: &Party,
@@ -337,7 +338,7 @@ impl Index {
         if free >= required {
             return Shortage::Fragmented { wanted: required, inputs_max: self.limits.inputs_max };
         }
-        // recently spent outputs may produce change whose update has not arrived yet
+        // Count recently spent positions as locked funds, because their change may arrive with a later update.
         let is_spent = |(_, id): &&(Quantity, OutputId)| self.holds.get(id) == Some(&Hold::Spent);
         let recently_spent = self
             .positions_of(owner, asset)
@@ -372,7 +373,7 @@ mod tests {
     use crate::transaction::key::Key;
 
     thread_local! {
-        /// How many positions this thread has read.
+        /// The number of positions that this thread has read from the index.
         static READ: Cell<usize> = const { Cell::new(0) };
     }
 

@@ -15,7 +15,7 @@ const SECTIONS: [&str; 2] = ["parties", "assets"];
 #[derive(Debug, Clone, Default)]
 pub(super) struct BookSource {
     pub(super) path: PathBuf,
-    /// The section and comparison key of each entry that was loaded from the file.
+    /// The TOML section and normalised name of each entry that was loaded from the file.
     entries: BTreeSet<(&'static str, String)>,
 }
 
@@ -40,8 +40,8 @@ impl AddressBook {
 
     fn add_entry(&mut self, section: &str, name: &str, text: &str) -> Result<(), NameFault> {
         match section {
-            // a file may assign the two forms of a BIC to different parties, in which case each form resolves to its
-            // own party
+            // Bypass the BIC conflict check of `name_party`, because a file may assign the 8-character and 11-character
+            // forms of a BIC to different parties.
             "parties" => self.insert(Self::valid_name(name)?, text.parse().map_err(mistyped_fault)?),
             _ => self.name_asset(self.asset(&format!("{name}@{text}"))?),
         }

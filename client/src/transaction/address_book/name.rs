@@ -9,15 +9,15 @@ const NAME_BYTES_MAX: usize = 140;
 /// The maximum length of a simple (ASCII identifier) name, in bytes. It is one less than the length of a hexadecimal
 /// key.
 const SIMPLE_NAME_BYTES_MAX: usize = 63;
-/// Text with at least this many consecutive hexadecimal digits is treated as a mistyped key, not as a name. For
-/// comparison, an LEI has 20 characters, and an IBAN up to 34.
+/// Text with at least this number of consecutive hexadecimal digits is treated as a mistyped key instead of a name. The
+/// threshold exceeds the length of an LEI (20 characters) and of an IBAN (up to 34).
 const KEY_DIGITS_MIN: usize = 40;
-/// The ASCII punctuation allowed in a name. `@` and `=` are excluded because they separate a name from a symbol and
-/// from a strategy.
+/// The ASCII punctuation allowed in a name. `@` and `=` are excluded because they are separators in arguments such as
+/// `USD@bank=shards:16:50`.
 const ALLOWED_PUNCTUATION: &str = " &.,/'\"-_()+:!*#";
 
-/// Returns the form in which a name is stored and displayed, or `None` if the name is invalid. Simple names are
-/// converted to lower case, and other names retain their case.
+/// Returns the form in which a name is stored and displayed, or `None` if the name is invalid. Names that are ASCII
+/// identifiers are converted to lower case, and other names retain their case.
 pub(super) fn normalise(text: &str) -> Option<String> {
     let text = Some(text.trim()).filter(|text| text.len() <= 4 * NAME_BYTES_MAX)?;
     if is_simple(text) {
@@ -49,12 +49,13 @@ pub(super) fn comparison_key(name: &str) -> String {
     if name.is_ascii() {
         return name.to_ascii_lowercase();
     }
-    // fold look-alike characters in upper case too, because more capitals than lower-case letters look alike
+    // Normalise look-alike characters again after converting to upper case, because some letters look alike only as
+    // capitals.
     plain_text(&plain_text(name).to_lowercase().to_uppercase()).to_lowercase()
 }
 
-/// Converts the key of a head office BIC to its alternative form, by adding or removing the branch code `xxx`. Returns
-/// `None` for any other key.
+/// Converts a head office BIC between its 8-character and 11-character forms, by adding or removing the branch code
+/// `xxx`. Returns `None` if `key` is not such a BIC.
 pub(super) fn alternative_bic(key: &str) -> Option<String> {
     let short = key.strip_suffix("xxx").filter(|short| short.len() == 8).unwrap_or(key);
     let is_bic = short.len() == 8

@@ -9,9 +9,9 @@ use ledger::{Body, Contract, Intent, Movements, Note, Party, ReferenceTarget, Te
 use super::{NettedTrade, netting_marker};
 use crate::transaction::swap::{SwapFault, check_net_change, require};
 
-/// Checks that a netted transaction is safe for `party` to sign. The transaction must settle exactly the party's trades
-/// among `trades`, with its references, change each of its balances by the net sum of its legs, and use its signature
-/// for nothing else.
+/// Checks that a netted transaction is safe for `party` to sign. The transaction must settle exactly those `trades`
+/// that involve the party, with the party's references. It must change each of the party's balances by the net sum of
+/// the party's legs, and must use the party's signature for nothing else.
 ///
 /// # Errors
 /// Returns the first mismatch between the transaction and the trades.

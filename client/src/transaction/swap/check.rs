@@ -29,8 +29,8 @@ pub(crate) fn check_terms(terms: &Terms, limits: &Limits) -> Result<(), Rejectio
     Ok(())
 }
 
-/// Checks that the transaction settles the offer's terms, uses exactly the funds in `settlement_share` from the signing party,
-/// and does nothing else.
+/// Checks that the transaction settles the offer's terms, uses exactly the funds that the signing party contributed in
+/// `own_share`, and does nothing else.
 pub(super) fn before_signing(body: &Body, offer: &SwapOffer, own_share: &SwapShare) -> Result<(), SwapFault> {
     // Destructure without `..`, so that a new field must be considered here. `seen_head` needs no check, because a
     // wrong head only causes a rejection.

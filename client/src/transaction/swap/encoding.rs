@@ -1,4 +1,4 @@
-//! The messages of a swap as bytes: a tag of 16 bytes, a version, and the canonical encoding.
+//! The wire format of swap messages: a 16-byte type tag, a version byte, and the canonical encoding of the content.
 
 use std::io::{self, Read, Write};
 
@@ -10,10 +10,10 @@ use ledger::{Limits, Signature};
 use super::{SwapAcceptance, SwapFault, SwapOffer};
 
 const VERSION: u8 = 1;
-/// The version of an acceptance that is signed under a policy.
+/// The format version of an acceptance that is signed under a signing policy instead of with the founding key.
 const POLICY_VERSION: u8 = 2;
-/// A sentinel signature that indicates that an [`Authorization`] follows. It is needed in the Borsh form of an
-/// acceptance, which has no version field, and is never a valid signature.
+/// An always invalid signature that marks a Borsh-encoded swap acceptance as containing an [`Authorization`]. The
+/// sentinel is needed because that encoding has no version field.
 const AUTHORIZATION_FOLLOWS: Signature = Signature::from_bytes([0xff; 64]);
 /// The maximum size of a swap message. A message is at most slightly larger than the resulting transaction.
 const MESSAGE_BYTES_MAX: usize = Limits::V1.transaction_bytes_max + 1_024;

@@ -1,4 +1,4 @@
-//! The errors of a swap before it is signed.
+//! Errors that prevent a party from offering or signing a swap.
 
 use ledger::policy::AuthorizationFault;
 use ledger::{AssetType, LogTime, Quantity};
@@ -13,7 +13,7 @@ use crate::transaction::prepared::SignatureFault;
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum SwapFault {
-    /// The bytes are not the message that was expected.
+    /// The bytes cannot be decoded as the expected offer or acceptance.
     #[error("440 SwapUnreadable: {0}")]
     Unreadable(String),
     /// The offer or the transaction differs from the agreed trade.
@@ -26,9 +26,9 @@ pub enum SwapFault {
     NetChange {
         /// The asset whose balance change differs from the terms.
         asset: AssetType,
-        /// The change according to the terms.
+        /// The balance change that the terms specify.
         agreed: Quantity,
-        /// The change that the transaction makes.
+        /// The balance change that the transaction makes.
         found: Quantity,
     },
     /// The offer has expired.

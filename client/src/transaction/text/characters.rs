@@ -46,22 +46,23 @@ pub(super) fn is_unprintable(character: char) -> bool {
         || matches!(character, '\u{fffc}' | '\u{13430}'..='\u{1343f}' | '\u{16fe4}')
 }
 
-/// Returns whether the character is only a typographic variant of its compatibility decomposition. Superscripts,
-/// circled digits, fractions and `№` are not, because `2²` differs from `22`.
+/// Returns whether the character is a purely typographic variant, such as a ligature, that can be replaced with its
+/// Unicode compatibility decomposition. Superscripts, circled digits, fractions and `№` are excluded: `2²` differs from
+/// `22`.
 pub(super) const fn is_typographic_variant(character: char) -> bool {
     matches!(
         character,
-        // the micro sign and Latin digraphs
+        // Match the micro sign and the Latin digraphs.
         '\u{b5}' | '\u{132}'..='\u{133}' | '\u{1c4}'..='\u{1cc}' | '\u{1f1}'..='\u{1f3}'
-            // dots and doubled punctuation
+            // Match dot leaders, the ellipsis and doubled punctuation marks.
             | '\u{2024}'..='\u{2026}' | '\u{203c}' | '\u{2047}'..='\u{2049}'
-            // mathematical letters and Roman numerals
+            // Match mathematical letters and Roman numerals.
             | '\u{2102}' | '\u{210a}'..='\u{2115}' | '\u{2119}'..='\u{211d}' | '\u{2124}'..='\u{2134}'
             | '\u{2139}' | '\u{2145}'..='\u{2149}' | '\u{2160}'..='\u{217f}'
             | '\u{1d400}'..='\u{1d7ff}' | '\u{1fbf0}'..='\u{1fbf9}'
-            // CJK radicals, which replace ideographs in text copied from PDFs
+            // Match CJK radicals, which replace ideographs in text copied from PDFs.
             | '\u{2e80}'..='\u{2fdf}'
-            // ligatures, Arabic presentation forms, and small, full-width and half-width forms
+            // Match ligatures, Arabic presentation forms, and small, full-width and half-width forms.
             | '\u{fb00}'..='\u{fdff}' | '\u{fe50}'..='\u{ffef}'
     )
 }
@@ -72,7 +73,8 @@ pub(super) fn keyboard_equivalent(character: char, previous: Option<char>) -> ch
     match character {
         '\u{2010}'..='\u{2015}' | '\u{2212}' | '\u{2043}' | '\u{2d7}' | '\u{58a}' | '\u{2796}' => '-',
         '\u{23af}' | '\u{2500}' | '\u{2501}' | '\u{2e3a}' | '\u{fe31}' | '\u{fe32}' => '-',
-        // the Japanese prolonged sound mark is a dash after a digit or cased letter, but lengthens a vowel after kana
+        // Convert the Japanese prolonged sound mark to a hyphen after a digit or cased letter. After kana, the mark
+        // lengthens a vowel and must stay.
         '\u{30fc}' if previous.is_some_and(|it| it.is_ascii_digit() || it.is_uppercase() || it.is_lowercase()) => '-',
         '\u{2018}' | '\u{2019}' | '\u{201b}' | '\u{2032}' | '\u{b4}' | '\u{2b9}' | '\u{2bc}' => '\'',
         '\u{201c}'..='\u{201f}' | '\u{2033}' => '"',
@@ -80,8 +82,8 @@ pub(super) fn keyboard_equivalent(character: char, previous: Option<char>) -> ch
         '\u{2216}' | '\u{29f5}' | '\u{29f9}' => '\\',
         '\u{2236}' | '\u{a789}' | '\u{2d0}' | '\u{2f8}' | '\u{589}' => ':',
         '\u{201a}' => ',',
-        // unify look-alike pairs of which a keyboard has only one: Vietnamese Đ and Icelandic Ð, Turkish ş and Romanian
-        // ș, and the signs in N° and Nº
+        // Map each pair of look-alike characters to one character, because keyboards offer only one of the two:
+        // Vietnamese Đ and Icelandic Ð, Turkish ş and Romanian ș, and the signs in N° and Nº.
         '\u{d0}' | '\u{189}' => '\u{110}',
         '\u{326}' if matches!(previous, Some('S' | 's' | 'T' | 't')) => '\u{327}',
         '\u{b0}' if matches!(previous, Some('N' | 'n')) => '\u{ba}',

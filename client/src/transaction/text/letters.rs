@@ -25,8 +25,8 @@ const HOMOGLYPHS: [[char; 3]; 39] = [
     [NO_HOMOGLYPH, '\u{413}', '\u{393}'], [NO_HOMOGLYPH, '\u{41f}', '\u{3a0}'], [NO_HOMOGLYPH, '\u{424}', '\u{3a6}'],
 ];
 
-/// Rewrites each word in the first of Latin, Cyrillic and Greek that has a homoglyph for all of its letters. If the
-/// text is unambiguously Cyrillic or Greek, that script is preferred, so that a Russian sentence is unchanged.
+/// Converts look-alike letters so that each word uses a single script, trying Latin, Cyrillic and Greek in that order.
+/// If the text is unambiguously Cyrillic or Greek, that script is tried first, so that a Russian sentence is unchanged.
 pub(super) fn unify_homoglyphs(text: &str) -> String {
     let mut letters: Vec<char> = text.nfd().collect();
     let is_only_in = |script, letter| (0..3).all(|other| homoglyph_in(other, letter).is_some() == (other == script));
@@ -95,7 +95,8 @@ fn homoglyph_in(script: usize, letter: char) -> Option<char> {
     if script_of(letter) == Some(script) {
         return Some(letter);
     }
-    // Cyrillic has a second homoglyph each for `I` and `Y`, which the table does not list
+    // Map the Cyrillic letters palochka and straight U to the Latin `I` and `Y`. They are missing from the homoglyph
+    // table, which has room for only one Cyrillic look-alike of each letter.
     let letter = match letter {
         '\u{4c0}' => 'I',
         '\u{4ae}' => 'Y',

@@ -8,10 +8,11 @@ use super::{find_disallowed_character, look_alike, plain_text};
 /// The maximum input length before normalisation, in bytes. Normalisation can shrink a four-byte character to one byte.
 const INPUT_BYTES_MAX: usize = 4 * REFERENCE_BYTES_MAX;
 
-/// The forms of a user-supplied reference: the normalised form for new settlements, and the earlier forms under which
-/// it may already have settled.
+/// The spellings of a user-supplied reference: the normalised form for new settlements, and any legacy forms under
+/// which it may already have settled.
 ///
-/// Look for the [earlier](Self::earlier) forms first. If the party has used none of them, use [`Self::for_new`].
+/// Look up the legacy forms on the ledger first. If the party has used none of them, settle under the reference that
+/// [`Self::for_new`] returns.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReferenceForms {
     plain: SettlementReference,
@@ -78,8 +79,8 @@ impl ReferenceForms {
         self
     }
 
-    /// The forms under which the reference may already have been used, which must be looked up first. An ordinary
-    /// reference has none.
+    /// Returns the legacy spellings under which the reference may already have settled, which must be looked up first.
+    /// An ordinary reference has none.
     #[must_use]
     pub fn earlier(&self) -> &[SettlementReference] {
         &self.earlier
@@ -99,12 +100,12 @@ impl ReferenceForms {
         self.earlier.first().filter(|first| look_alike(first.as_str(), self.plain.as_str())).unwrap_or(&self.plain)
     }
 
-    /// All forms, in the order in which to look for them.
+    /// Returns every spelling of the reference in lookup order: the legacy forms, then the normalised form.
     pub fn all(&self) -> impl Iterator<Item = &SettlementReference> {
         self.earlier.iter().chain(Some(&self.plain).filter(|plain| !self.earlier.contains(plain)))
     }
 
-    /// The form for a new settlement.
+    /// Returns the normalised reference to use for a new settlement.
     ///
     /// # Errors
     /// If the reference could be mistaken for another, or its normalised form is empty or too long.

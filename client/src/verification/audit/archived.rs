@@ -1,7 +1,8 @@
 //! Audits a ledger from its archive, and fetches any batches that are missing from the archive from the nodes.
 //!
-//! The audit replays a segment of batches, checks its attestations, and then retains only totals. Its memory therefore does not
-//! grow with the history, and it can be saved after any segment.
+//! The audit works in segments (ranges of consecutive batches). It replays a segment, checks the segment's
+//! attestations, and then retains only totals. Memory use therefore does not grow with the history, and progress can be
+//! saved after any segment.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,19 +24,21 @@ use crate::connection::archive::{ArchiveContents, ArchivedRestore, LogArchive};
 use crate::connection::client::{Client, Numbered};
 use crate::verification::trust::Trust;
 
-/// The number of batches in a segment that comes from the nodes.
+/// The approximate number of batches that one step of the audit fetches from the nodes when the archive does not have
+/// them.
 const NODE_SEGMENT_BATCHES: u64 = 4_096;
-/// The maximum number of problems that an audit reports. An audit with this many has failed anyway.
+/// The maximum number of problems that an audit reports. Further problems are dropped, because the audit has already
+/// failed.
 const PROBLEMS_MAX: usize = 100;
 
-/// What an audit has established about the batches that it has replayed.
+/// The running totals and findings of an archive audit, covering all batches replayed so far.
 #[derive(Debug, Clone, Default, BorshSerialize, BorshDeserialize)]
 pub struct AuditProgress {
     /// The number of batches that came from the archive.
     pub archived_batches: u64,
     /// The batches that changed the configuration.
     pub changes: Vec<BatchRecord>,
-    /// The batches that too few trusted provers have proved.
+    /// The batches that have not been proved by the required number of trusted provers.
     pub unattested: BatchSet,
     /// A description of each problem found in the attestations.
     pub problems: Vec<String>,
@@ -75,14 +78,14 @@ impl AuditProgress {
     }
 }
 
-/// A running audit.
+/// A resumable audit that replays a ledger from its archive, one range of batches at a time.
 #[expect(missing_debug_implementations, reason = "it holds open streams")]
 pub struct ArchiveAudit<'a> {
-    /// The replay after the last segment.
+    /// The state of the replay after the most recently audited batch.
     pub replay: Replay,
-    /// The audit's findings up to the end of the last segment.
+    /// The audit's findings for all batches audited so far.
     pub progress: AuditProgress,
-    /// The batch with which the audit ends.
+    /// The number of the last batch to audit.
     pub last_batch: u64,
     client: &'a Client,
     archive: &'a dyn LogArchive,
@@ -91,18 +94,20 @@ pub struct ArchiveAudit<'a> {
     coverage: Coverage,
     contents: ArchiveContents,
     reader: EvidenceReader<'a>,
-    /// The replayed batches of the last segment, and as many earlier batches as one attestation can cover.
+    /// The replay results of the most recently audited range of batches. Up to `BATCHES_MAX` earlier batches are
+    /// included, because an attestation may start before that range.
     recent_batches: BTreeMap<u64, Replayed>,
-    /// The attestations that only the nodes had when the audit began.
+    /// The attestations that were fetched from the nodes at the start of the audit, because the archive may not contain
+    /// them yet.
     unarchived_attestations: Vec<Numbered>,
     current_provers: Option<(BTreeSet<Party>, ProverRemoval)>,
 }
 
 impl<'a> ArchiveAudit<'a> {
-    /// Begins an audit, or resumes it from a saved replay and progress. Update `trust` first.
+    /// Begins an audit, or resumes an audit from a saved replay and progress. Call [`Trust::update`] on `trust` first.
     ///
     /// # Errors
-    /// If a source fails, or a needed batch is neither in the archive nor on the nodes.
+    /// If the archive or the nodes cannot be read, or a required batch is available from neither.
     pub async fn begin(
         client: &'a Client,
         archive: &'a dyn LogArchive,
@@ -131,7 +136,8 @@ impl<'a> ArchiveAudit<'a> {
         let unarchived_attestations =
             client.attestations(if has_gap { 1 } else { contents.last_attestation + 1 }).await?;
         Ok(Self {
-            // the nodes may have pruned attestations that were archived meanwhile
+            // Read the archive's contents again, because attestations may have been archived and then pruned from the
+            // nodes since the first read.
             contents: archive.contents().await?.in_history_of(&coverage),
             current_provers: client.current_provers(trust, options).await,
             reader: EvidenceReader::new(client, options.nodes.keys.len()),
@@ -148,16 +154,18 @@ impl<'a> ArchiveAudit<'a> {
         })
     }
 
-    /// The restores that the archive has recorded.
+    /// Returns the cluster restores that are recorded in the archive.
     #[must_use]
     pub fn restores(&self) -> &[ArchivedRestore] {
         &self.contents.restores
     }
 
-    /// Audits the next segment, and passes each of its batches to `on_batch`. Returns false if no batch was left.
+    /// Audits the next segment (a range of consecutive batches), and passes each batch to `on_batch`. Returns `false`
+    /// if all batches had already been audited.
     ///
     /// # Errors
-    /// If a source fails or a batch is refuted. The audit must then be neither continued nor saved.
+    /// If the archive or the nodes cannot be read, or a batch is refuted. After an error, do not continue or save the
+    /// audit.
     #[compiled_once]
     pub async fn advance(&mut self, on_batch: &mut (dyn FnMut(&BatchRecord) + Send)) -> Result<bool, AuditFault> {
         let first = self.replay.frontier().batch + 1;
@@ -196,7 +204,8 @@ impl<'a> ArchiveAudit<'a> {
     async fn check_segment(&mut self, first: u64) -> Result<AttestedRange, Problem> {
         let last = self.replay.frontier().batch;
         let mut attestations = self.archive.attestations(first, last).await?;
-        // an earlier incarnation's archive also has attestations of discarded batches
+        // Drop attestations that end after the last usable archived batch. An archive from before a restore also
+        // contains attestations of batches that the restore discarded.
         attestations.retain(|it| Some(it.attestation.findings.statement.last_batch) <= self.contents.batches.last());
         self.unarchived_attestations.retain(|it| it.attestation.findings.statement.last_batch >= first);
         attestations.extend(
@@ -211,7 +220,8 @@ impl<'a> ArchiveAudit<'a> {
         let mut removed_provers = DismissedProvers::default();
         self.progress.changes.iter().for_each(|record| removed_provers.take(record));
         if let Some((current, _)) = self.current_provers.as_ref().filter(|_| last < self.last_batch) {
-            // do not treat current provers as removed, because a later segment adds their keys again
+            // Do not treat a currently configured prover as removed. If the audit has seen its removal, a later batch
+            // must have added the prover again.
             removed_provers.0.retain(|key, _| !current.contains(key));
         }
         let history = ReplayedHistory {

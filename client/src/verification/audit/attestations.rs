@@ -20,13 +20,13 @@ pub(super) struct ReplayedHistory<'a> {
     pub(super) batches: &'a BTreeMap<u64, Replayed>,
     pub(super) removed_provers: &'a DismissedProvers,
     pub(super) trust: Option<&'a Trust>,
-    /// Whether the ledger has later batches, which may remove provers.
+    /// Whether the ledger has batches after the audited range. Those batches may remove provers.
     pub(super) has_later_batches: bool,
-    /// The provers at the end of the ledger, and the source of that list. They are looked up only if a verdict may
-    /// depend on them.
+    /// The ledger's current provers, and the source of that list (the trust file or the nodes). The list is looked up
+    /// only to check whether the prover of a REFUTED or INCONCLUSIVE verdict has since been removed.
     pub(super) current_provers: Option<(BTreeSet<Party>, ProverRemoval)>,
-    /// The last batch of the current segment, if the audit proceeds in segments. Attestations that end after this batch
-    /// are reported with a later segment.
+    /// For an archive audit, which works in segments (ranges of batches), the last batch of the current segment.
+    /// Attestations that end after this batch are reported with a later segment.
     pub(super) segment_end: Option<u64>,
 }
 
@@ -36,7 +36,7 @@ impl ReplayedHistory<'_> {
     }
 }
 
-/// The result of checking one source's attestations for the audited range.
+/// The result of checking the attestations that one node or archive provides for the audited batches.
 pub(super) struct AttestedRange {
     /// A partial audit summary, in which only the attestation fields are set.
     pub(super) audit: Audit,
@@ -54,9 +54,11 @@ impl AttestedRange {
 }
 
 impl Client {
-    /// Checks the attestations from number `from` onwards. If they are invalid or incomplete, the node may have
-    /// corrupted or withheld some, so other nodes are tried. Another node's list is accepted only if it includes every
-    /// genuine attestation from the first list, so that no node can hide a finding.
+    /// Fetches and checks the attestations, starting at attestation number `from`.
+    ///
+    /// If the list is invalid or incomplete, the serving node may be faulty, so the other nodes are tried. Another
+    /// node's list is accepted only if it includes every validly signed attestation of the first list, so that no node
+    /// can hide a verdict.
     pub(super) async fn audit_attestations(
         &self,
         options: &AuditOptions,
@@ -87,7 +89,8 @@ impl Client {
             if !alternative.is_complete() || !genuine(&first).is_subset(&genuine(&other)) {
                 continue;
             }
-            // compare only the overlap, because an honest node may lag behind or may have pruned fewer old attestations
+            // Compare only the attestation numbers that both lists cover, because an honest node may lag behind or may
+            // have pruned fewer old attestations.
             let overlap_start = first.first().map_or(0, |it| it.number).max(other.first().map_or(0, |it| it.number));
             let [suspect, correct] =
                 [&first, &other].map(|all| all.iter().skip_while(move |it| it.number < overlap_start));
@@ -114,7 +117,7 @@ pub(super) fn check_attestations(
     for attestation in trusted_attestations(options, attestations, history, &mut audit) {
         by_end.entry(attestation.findings.statement.last_batch).or_default().push(attestation);
     }
-    // no attestation covers more batches than this
+    // An attestation covers at most `BATCHES_MAX` batches, which bounds the search for a batch's attestations.
     let span_max = saturating::to_u64(BATCHES_MAX);
     let required = |replayed_batch: &Replayed| {
         options.required.max(history.trust.map_or(1, |trust| trust.provers_required(replayed_batch.after.epoch)))
@@ -161,7 +164,8 @@ pub(super) fn check_attestations(
     AttestedRange { audit, batches_with_signatures, superseded, unresolved, unattested }
 }
 
-/// The attestations that trusted provers signed. Counts them, and reports false proofs and broken chains.
+/// Returns the attestations that are validly signed by trusted provers. Adds their counts to `audit`, and records a
+/// problem for each attestation that contradicts the replay and for each broken hash chain.
 fn trusted_attestations<'a>(
     options: &AuditOptions,
     attestations: &'a [Numbered],
@@ -202,7 +206,8 @@ fn trusted_attestations<'a>(
             audit.problems.push(format!("attestation {number} does not hold: {reason}"));
         }
     }
-    // An archive has both branches of a chain that a restore has cut short.
+    // Skip the hash chain check in an archive audit. A restore forks a prover's chain of attestations, and the archive
+    // contains both branches.
     if history.segment_end.is_none() {
         audit.problems.extend(chains.iter().filter_map(|(prover, chain)| chain_problem(prover, chain)));
     }
@@ -219,7 +224,8 @@ fn chain_problem(prover: &Party, attestations: &[&Attestation]) -> Option<String
     let mut previous = *attestations.first()?;
     for attestation in attestations.iter().skip(1) {
         let (earlier, next) = (&previous.findings, &attestation.findings);
-        // A backfill has no predecessor and is not part of the chain. It comes first if the chain's earlier part is pruned.
+        // Skip a backfill (an attestation that closes an earlier proof gap), which has no predecessor and is not part
+        // of the chain. A backfill can also be first in the list, if the start of the chain was pruned.
         if next.predecessor == Attestation::NONE && next.statement.last_batch < earlier.statement.first_batch {
             continue;
         }
@@ -227,7 +233,8 @@ fn chain_problem(prover: &Party, attestations: &[&Attestation]) -> Option<String
         let follows_backfill = earlier.predecessor == Attestation::NONE
             && earlier.statement.first_batch > 1
             && (skips || next.predecessor == Attestation::NONE);
-        // an unproved batch may end at a frontier that only a faulty node claimed
+        // Require this attestation to start at the previous attestation's end frontier only if that one was proved and
+        // no batches were skipped. The end frontier of an unproved attestation may have come from a faulty node.
         let before =
             if earlier.verdict.is_proved() && !skips { &earlier.statement.after } else { &next.statement.before };
         if let Err(fault) = attestation.verify_link(before, previous.hash())

@@ -24,15 +24,16 @@ use crate::connection::client::{Client, SecondOpinion, ServedBatch, Witnesses};
 const GROUP_BYTES_MAX: usize = 1024 * 1024;
 const GROUP_BATCHES_MAX: usize = 512;
 
-/// The reader of one audit's evidence.
+/// Fetches batch records for an audit, cross-checks them between nodes, and replays them.
 pub(super) struct EvidenceReader<'a> {
     client: &'a Client,
     witnesses: Witnesses,
-    /// How many nodes the ledger is known to have.
+    /// The known number of nodes in the cluster.
     node_count: usize,
     /// The number of signatures verified so far.
     pub(super) verified_signatures: u64,
-    /// The number of transactions whose signed head the replay confirmed.
+    /// The number of transactions whose signed `seen_head` field matches the replayed log, which proves that they were
+    /// sequenced after that head.
     pub(super) client_ordered_transactions: u64,
     /// The first instance of false data from each faulty node.
     pub(super) false_responses: Vec<NodeLie>,
@@ -55,8 +56,8 @@ impl Client {
         Ok(reader.false_responses)
     }
 
-    /// Returns the version of a batch that most nodes serve, without replaying it, and the nodes that served a false
-    /// version.
+    /// Fetches a batch from all nodes without replaying it. Returns the version that most nodes serve, and the list of
+    /// nodes that served a false version.
     ///
     /// # Errors
     /// If no node provides the batch, or it has an invalid signature that a single faulty node may have introduced.
@@ -65,7 +66,8 @@ impl Client {
         self.compare_versions(batch, None).await
     }
 
-    /// Like [`Self::compared_batch`] for the replay's next batch, and also compares its keys with the signing policies.
+    /// Fetches the replay's next batch from all nodes and returns the majority's version, like
+    /// [`Self::compared_batch`]. Also checks that the keys that signed each transaction satisfy the signing policies.
     ///
     /// # Errors
     /// If the batch has an unauthorised transaction that a single faulty node may have introduced, or any error of
@@ -181,7 +183,8 @@ impl<'a> EvidenceReader<'a> {
         }
     }
 
-    /// Reads up to `count` batches. Also returns the error if the evidence stream failed after them.
+    /// Reads up to `count` batches from the evidence stream. If the stream fails, returns the batches read so far
+    /// together with the error.
     async fn next_group(
         &mut self,
         evidence: &mut BoxStream<'static, Result<BatchRecord, Problem>>,
@@ -281,8 +284,9 @@ impl<'a> EvidenceReader<'a> {
         for version in most_served_versions(&versions) {
             if let Some(tried) = refuted.iter().position(|(tried, _)| *tried == version.record) {
                 let (_, fault) = refuted.swap_remove(tried);
-                // with a single endpoint, a wrong outcome refutes the batch directly, but invalid signatures or keys
-                // need confirmation because no head covers them
+                // Require a second node to serve the same invalid batch before blaming the ledger. With only one
+                // endpoint, require this only for invalid signatures or keys. A node could forge those, because signed
+                // heads cover outcomes but not signatures.
                 if self.client.endpoint_count() > 1 || version.needs_second_node(counterexample(&fault)) {
                     self.require_second_node(version, &describe_fault(&fault)).await?;
                 }

@@ -20,14 +20,14 @@ use crate::connection::client::{Client, Numbered};
 use crate::transaction::text::visible_text;
 use crate::verification::trust::Trust;
 
-/// How long a node may take to list its provers.
+/// The timeout for the status request that asks a node for its configured provers.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A REFUTED or INCONCLUSIVE attestation, and what an audit established about it.
+/// An attestation with a REFUTED or INCONCLUSIVE verdict, together with the audit's own findings about its batches.
 #[derive(Debug, Clone, PartialEq, Eq, borsh::BorshSerialize, borsh::BorshDeserialize)]
 #[non_exhaustive]
 pub struct UnprovedVerdict {
-    /// The number of the attestation.
+    /// The attestation's sequence number on the ledger.
     pub attestation: u64,
     /// The prover key that signed the attestation.
     pub prover: Party,
@@ -51,11 +51,12 @@ pub struct UnprovedVerdict {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, borsh::BorshSerialize, borsh::BorshDeserialize)]
 #[non_exhaustive]
 pub enum ProverRemoval {
-    /// The audit replayed this batch, which removes the key.
+    /// The prover's key was removed by the batch with this number, which the audit replayed.
     Replayed(u64),
-    /// The audit ended before the removal, and the key is not among the trust file's current provers.
+    /// The prover's key is not among the trust file's current provers, so it was removed after the audited range.
     TrustFile,
-    /// The audit ended before the removal and has no trust file. The nodes agree that the key is no longer configured.
+    /// The nodes agree that the prover's key is no longer configured, so it was removed after the audited range. Used
+    /// only if the audit has no trust file.
     ReportedByNodes,
 }
 
@@ -88,7 +89,7 @@ impl UnprovedVerdict {
         self.is_replayed && self.is_proved_by_others && is_approved
     }
 
-    /// Why the verdict is superseded, or how to supersede it.
+    /// Returns a message that explains why this unproved verdict no longer applies, or which steps would supersede it.
     pub(super) fn explanation(&self) -> String {
         let Self { prover, first_batch, .. } = self;
         if !self.is_replayed {
@@ -129,7 +130,8 @@ impl fmt::Display for UnprovedVerdict {
 }
 
 impl Client {
-    /// The provers at the end of the ledger, and the source of that list.
+    /// Returns the ledger's current provers and the source of the list: the trust file if `trust` is given, and
+    /// otherwise the nodes.
     pub(super) async fn current_provers(
         &self,
         trust: Option<&Trust>,
@@ -141,8 +143,8 @@ impl Client {
         }
     }
 
-    /// Returns every prover that any node lists. Returns `None` unless at least `quorum` nodes respond, or all nodes if
-    /// the client has fewer endpoints.
+    /// Asks all nodes for their configured provers, and returns the union. Returns `None` if fewer than `quorum` nodes
+    /// respond. `quorum` is capped at the client's number of endpoints.
     async fn configured_provers(&self, quorum: usize) -> Option<BTreeSet<Party>> {
         let nodes = self.each(STATUS_TIMEOUT);
         let responses = join_all(nodes.iter().map(|node| node.proof_status(Consistency::Linearizable))).await;

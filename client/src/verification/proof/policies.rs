@@ -1,5 +1,5 @@
-//! Policy statements, which prove that the keys that signed a transaction were authorised by its signers' policies at
-//! the time.
+//! Fetches and verifies policy statements, which are node-signed records of a party's signing policy. They prove that a
+//! transaction's keys were authorised when the transaction was sequenced.
 
 use std::collections::BTreeSet;
 
@@ -14,15 +14,16 @@ use super::{InvalidProof, TransactionProof};
 use crate::connection::client::Client;
 use crate::verification::heads::TrustedNodes;
 
-/// The number of statements that are fetched concurrently.
+/// The maximum number of signing policy statements that are fetched concurrently.
 const FETCHES_MAX: usize = 8;
 
-/// The policy statements that enough trusted nodes have signed.
+/// The records of parties' signing policies that enough trusted nodes have signed.
 pub(crate) struct TrustedPolicies<'a>(Vec<&'a SignedPolicyStatement>);
 
 impl<'a> TrustedPolicies<'a> {
-    /// Verifies the statements' signatures, and retains the statements that enough trusted nodes signed. Nodes sign a
-    /// statement on request, so `current_nodes` are trusted as well as the nodes of the receipt.
+    /// Verifies the signatures on signing policy statements, and retains the statements that enough trusted nodes
+    /// signed. Both the receipt's nodes and `current_nodes` are trusted, because a statement is signed when it is
+    /// requested.
     pub(crate) fn verify(
         statements: &'a [SignedPolicyStatement],
         nodes: &TrustedNodes,
@@ -73,15 +74,16 @@ fn policy_signers(received: &ReceivedTransaction) -> impl Iterator<Item = (Party
 }
 
 impl Client {
-    /// Fetches the policy statements that these proofs need. Makes no call if no signer has a policy. Statements stay available
-    /// after later rotations and after pruning.
+    /// Fetches the node-signed statements of signing policies that are needed to verify these proofs. Makes no request
+    /// if no signer has a policy. Statements remain available after key rotations and pruning.
     ///
     /// # Errors
     /// If no node responds in time, or the ledger has no such policy.
     #[compiled_once]
     pub async fn policy_statements(&self, proofs: &[TransactionProof]) -> Result<Vec<SignedPolicyStatement>, Problem> {
         let mut statements: Vec<SignedPolicyStatement> = Vec::new();
-        // The statement for a later transaction usually covers the earlier ones.
+        // Start with the newest transaction to save requests, because its policy statement usually covers the earlier
+        // transactions too.
         for proof in proofs.iter().rev() {
             let Ok(received) = ReceivedTransaction::decode(&proof.transaction) else { continue };
             let log_position = proof.receipt.record.sequence;

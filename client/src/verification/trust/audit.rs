@@ -1,4 +1,5 @@
-//! Audits that use a [`Trust`] for the final head, the provers of each epoch, and the governors.
+//! Runs audits against a [`Trust`], which supplies the expected final head, the provers of each epoch, and the
+//! governors.
 
 use ledger::Head;
 use ledger::batch::BatchRecord;
@@ -11,8 +12,10 @@ use crate::connection::client::Client;
 use crate::verification::audit::{AuditFault, AuditOptions, AuditReport, AuditStart};
 
 impl Trust {
-    /// Returns the options for an audit from `first_batch` to the newest head, or to the last batch for which enough
-    /// provers have issued a verdict. Each batch needs the provers of its epoch. Raise [`AuditOptions::required`] to
+    /// Returns the options for an audit that starts at `first_batch`. The audit ends at the newest head, or at the last
+    /// batch for which enough provers have issued a verdict.
+    ///
+    /// Each batch must be proved by the number of provers that its epoch requires. Raise [`AuditOptions::required`] to
     /// require more.
     ///
     /// # Errors
@@ -53,8 +56,8 @@ impl Trust {
         self.ensure_no_conflict().map(|()| self.newest.head).map_err(untrusted_response)
     }
 
-    /// Adds a problem to the report for each difference between the replayed governance and the trusted keys and
-    /// changes.
+    /// Compares the keys and governor-signed changes found by the replay with the trusted state, and adds a problem to
+    /// the report for each difference.
     pub(crate) fn check_governance(&self, report: &mut AuditReport) {
         let unknown = report.changes.iter().filter(|record| {
             let signed =
@@ -83,8 +86,8 @@ impl Trust {
         }
     }
 
-    /// Returns whether the current keys were already in force in `epoch`. Only then can an audit that ends in that
-    /// epoch compare the governors.
+    /// Returns whether the currently trusted keys were already in force in `epoch`. If not, an audit that ends in
+    /// `epoch` cannot compare the replayed governors with the trusted governors.
     #[must_use]
     pub fn has_present_keys_in(&self, epoch: u64) -> bool {
         self.applied_changes.as_ref().is_none_or(|applied_changes| applied_changes.epoch <= epoch)

@@ -49,21 +49,21 @@ pub enum TrustFault {
          trust update`)"
     )]
     TooFewNodes {
-        /// The head's batch.
+        /// The batch number of the head that has too few signatures.
         batch: u64,
         /// The number of trusted nodes that signed the head.
         found: usize,
         /// The number of trusted nodes that must sign.
         required: usize,
     },
-    /// A head is signed only by keys that were retired before it was created.
+    /// A head is signed only by retired node keys, and is newer than their retirement.
     #[error(
         "the head of batch {batch} is signed with keys that were retired after epoch {last_epoch}, but the head \
          is newer than that. Either it is forged, it comes from a cluster that was replaced, or the nodes that \
          the governors admitted have not joined yet"
     )]
     RetiredKeys {
-        /// The head's batch.
+        /// The batch number of the head that the retired keys signed.
         batch: u64,
         /// The last epoch for which the retired keys are trusted.
         last_epoch: u64,
@@ -74,7 +74,7 @@ pub enum TrustFault {
          new receipt or proof, which is available if the transaction survived"
     )]
     Lost {
-        /// The head's batch.
+        /// The batch number of the discarded head.
         batch: u64,
     },
     /// The nodes report different keys, and the trusted governors have not signed the change.
@@ -87,12 +87,12 @@ pub enum TrustFault {
     Unapproved {
         /// The reason why the key change was not applied.
         cause: &'static str,
-        /// How the keys differ.
+        /// A description of each difference between the trusted keys and the reported keys.
         differences: Vec<String>,
         /// The fingerprint of the keys that the nodes report.
         found: Fingerprint,
     },
-    /// The ledger was restored, and its governors have not approved that.
+    /// The ledger was restored from a backup, and its governors have not yet approved the restore.
     #[error(
         "the ledger was restored from a backup, and its governors have not approved that yet: try again when they have"
     )]
@@ -109,7 +109,7 @@ pub enum TrustFault {
          run `seriatim trust update --accept-history`"
     )]
     Pruned {
-        /// The batch of the newest head that was seen.
+        /// The batch number of the newest trusted head, whose batch the ledger has pruned.
         batch: u64,
     },
     /// Two signed heads contradict each other.

@@ -66,17 +66,17 @@ impl TrustFile {
         &self.trust
     }
 
-    /// Returns whether all updates have been written to the file. If not, the file is read-only.
+    /// Returns whether all updates have been written to the file. Updates remain unsaved only if the file is read-only.
     #[must_use]
     pub fn is_saved(&self) -> bool {
         self.trust == self.stored
     }
 
-    /// Observes a head like [`Trust::observe`], and saves the head or the resulting conflict to the file. Blocks on
-    /// disk I/O.
+    /// Verifies a head and compares it with the previously seen heads, like [`Trust::observe`]. Then saves the head or
+    /// the resulting conflict to the file. Blocks on disk I/O.
     ///
     /// # Errors
-    /// As [`Trust::observe`], or if the file cannot be used.
+    /// If the file cannot be read or written, or any error of [`Trust::observe`].
     pub fn observe(&mut self, signed: &SignedHead) -> Result<HeadComparison, TrustFault> {
         self.modify(|trust| trust.observe(signed))?
     }
@@ -84,7 +84,7 @@ impl TrustFile {
     /// Updates the state like [`Trust::update`], and saves the result or any conflict to the file.
     ///
     /// # Errors
-    /// As [`Trust::update`], or if the file cannot be used.
+    /// If the file cannot be read or written, or any error of [`Trust::update`].
     #[compiled_once]
     pub async fn update(&mut self, client: &Client, acceptance: Acceptance) -> Result<TrustUpdate, TrustFault> {
         for _ in 0..ATTEMPTS_MAX {
@@ -154,8 +154,8 @@ impl TrustFile {
     }
 }
 
-/// Applies the update from `before` to `after` to `current`, preserving heads that were observed offline in the
-/// meantime. Returns false if `current` has changed in any other way.
+/// Performs a three-way merge of an update: replaces `current` with `after`, but preserves any heads that were observed
+/// offline since `before`. Returns `false` without merging if `current` differs from `before` in any other way.
 fn merge_update(current: &mut Trust, before: &Trust, after: &Trust) -> bool {
     if (Trust { uncompared_heads: before.uncompared_heads.clone(), ..current.clone() }) != *before {
         return false;
@@ -168,8 +168,8 @@ fn merge_update(current: &mut Trust, before: &Trust, after: &Trust) -> bool {
     true
 }
 
-/// Reads the file under a shared lock. The lock is needed because an individually mounted file is written in place
-/// rather than replaced atomically.
+/// Reads the trust file under a shared lock. The lock prevents a partial read if the file is itself a mount point,
+/// because such a file is written in place rather than replaced atomically.
 fn read_with_shared_lock(path: &Path) -> Result<Trust, TrustFault> {
     let locked = File::open(path).and_then(|file| file.lock_shared().map(|()| file));
     let found = read(path);

@@ -8,8 +8,8 @@ use super::history::ApprovedRestore;
 use super::keys::{LedgerExtent, RetiredKeys};
 use super::{AppliedChanges, Fingerprint, LedgerKeys, Trust, TrustFault};
 
-/// A verified sequence of changes, each signed by the governors that the previous change appointed. The chain does not
-/// authenticate its first governors.
+/// A verified sequence of configuration changes. Each change is signed by the governors that the previous change
+/// configured. The sequence does not prove that its first governors are trustworthy.
 #[derive(Debug)]
 pub(super) struct ChangeChain {
     changes: Vec<SignedChange>,
@@ -23,7 +23,8 @@ pub(super) enum ReportedKeys {
     Ungoverned(LedgerKeys),
     /// The node's latest governor-signed change has already been applied.
     Unchanged,
-    /// The node reports different changes. The chain contains all governor-signed changes.
+    /// The node's governor-signed changes differ from those already applied. Contains the node's complete chain of
+    /// changes.
     Changed(ChangeChain),
 }
 
@@ -37,7 +38,8 @@ pub(super) struct ApprovedDiscontinuities {
 }
 
 impl ChangeChain {
-    /// Checks the changes of the ledger that `head` belongs to.
+    /// Verifies that `changes` are validly signed by the governors, belong to the same ledger as `head`, and form an
+    /// unbroken chain.
     pub(super) fn verify(changes: Vec<SignedChange>, head: &Head) -> Result<Self, TrustFault> {
         let (mut previous, mut joining): (Option<&GovernedChange>, u64) = (None, 0);
         for (signed, number) in changes.iter().zip(1..) {
@@ -53,7 +55,8 @@ impl ChangeChain {
             if !previous.map_or(!change.before.has_governors(), |previous| previous.after == change.before) {
                 return invalid("does not continue the previous change");
             }
-            // between two signed changes, an epoch can start only when an admitted node joins
+            // Detect withheld changes by counting epochs. Between two signed changes, a new epoch starts only when a
+            // previously admitted node joins.
             let epochs_between = previous.map_or(Some(0), |it| change.epoch.checked_sub(it.epoch)?.checked_sub(1));
             let Some(epochs_between) = epochs_between else { return invalid("is repeated, or out of order") };
             let Some(remaining) = joining.checked_sub(epochs_between) else {
@@ -78,19 +81,20 @@ impl ChangeChain {
         self.changes.last().map(|last| LedgerKeys::of(&last.change.after)).unwrap_or_default()
     }
 
-    /// Whether the ledger had this fingerprint at any time under governors.
+    /// Returns whether the ledger's keys had this fingerprint after any of the governor-signed changes in the chain.
     pub(super) fn includes_fingerprint(&self, fingerprint: Fingerprint) -> bool {
         self.changes.iter().any(|it| Fingerprint::of(&it.change.cluster, &it.change.after) == fingerprint)
     }
 }
 
-/// The number of nodes that a change admits.
+/// Returns the number of nodes that a configuration change adds to the permitted voters.
 fn count_admitted_nodes(change: &GovernedChange) -> u64 {
     change.after.voters.keys().filter(|node| !change.before.voters.contains_key(node)).map(|_| 1).sum()
 }
 
 impl AppliedChanges {
-    /// Checks that exactly these changes lead to the epoch of a head.
+    /// Checks that the epoch of `head` is consistent with the applied governor-signed changes. A lower epoch means that
+    /// the last change has not taken effect, and a higher epoch means that changes are being withheld.
     pub(super) fn check_epoch(&self, head: &Head) -> Result<(), TrustFault> {
         let reason = if head.epoch < self.epoch {
             "its last governor-signed change has not taken effect"
@@ -150,8 +154,8 @@ impl Trust {
             }
         };
         let changes = approved.iter().map(|signed| &signed.change);
-        // ignore restore approvals that predate the newest head: they were not used, or the old cluster continued to
-        // run
+        // Ignore restores that were approved before the newest trusted head. Either such a restore never took place, or
+        // the old cluster continued to run.
         let restores = changes.clone().filter(|change| change.prepared_at >= self.newest.head.log_time);
         let discontinuities = ApprovedDiscontinuities {
             restored_head: restores.filter_map(|change| Some(change.restored?.head)).min_by_key(|head| head.batch),
@@ -161,8 +165,8 @@ impl Trust {
         Ok(discontinuities)
     }
 
-    /// Returns the part of `chain` that starts at the first new change signed by the currently trusted governors, or
-    /// the reason why there is no such change.
+    /// Returns the new changes in `chain`, starting with the first change that the currently trusted governors have
+    /// signed. If there is no such change, the error explains why.
     fn approved_suffix<'a>(
         &self,
         applied_changes: &AppliedChanges,
@@ -178,7 +182,9 @@ impl Trust {
         if common == applied_changes.hashes.len() {
             return Ok(new_changes);
         }
-        // the chains diverge: a restore has reverted changes, or an applied change was never submitted
+        // Look for a newer change that the trusted governors have signed, because the node's list of changes diverges
+        // from the trusted list. This happens if a restore reverted changes, or a change in the trusted list was never
+        // submitted.
         let supersedes = |signed: &SignedChange| {
             let (change, governors) = (&signed.change, &self.keys.governors);
             let is_later = match change.after.incarnation == applied_changes.incarnation {
@@ -216,7 +222,8 @@ impl Trust {
         let (mut retired, by_changes): (Vec<_>, Vec<_>) = self.retired.drain(..).partition(|it| it.change.is_none());
         let next = changes.first().map_or_else(|| self.keys.clone(), |first| LedgerKeys::of(&first.change.before));
         if self.applied_changes.is_none() && !old.nodes.keys.is_empty() && nodes_or_provers_differ(&old, &next) {
-            // no signed change records when the old keys were replaced, so derive a bound from the known epochs
+            // No signed change records when the old keys were replaced, so estimate their last trusted epoch from the
+            // known heads and changes.
             let replaced_by = changes.first().map_or(head.epoch, |first| first.change.epoch);
             let last_epoch = replaced_by.saturating_sub(1).max(self.newest.head.epoch);
             let last = Some(LedgerExtent::from_head(if head.batch < self.newest.head.batch {
@@ -234,8 +241,8 @@ impl Trust {
         }
         self.restores.clear();
         for change in changes.iter().map(|signed| &signed.change) {
-            // this change may use the epochs reserved for joining nodes, so earlier retired keys are not trusted beyond
-            // its epoch
+            // Do not trust previously retired keys beyond this change's epoch. Their limit may be too high, because it
+            // allowed extra epochs for approved nodes to join.
             retired
                 .iter_mut()
                 .filter(|it| it.change.is_some())
@@ -258,7 +265,8 @@ impl Trust {
         (self.retired, self.applied_changes) = (retired, chain.map(|chain| chain.applied_changes.clone()));
     }
 
-    /// Limits the retired keys of earlier epochs to the batches before `head`.
+    /// Restricts retired keys to the batches before `head`, if they were retired in an earlier epoch than that of
+    /// `head`. Keys that already have a batch limit are unchanged.
     pub(super) fn limit_retired_keys(&mut self, head: &Head) {
         let before = LedgerExtent { batch: head.batch.saturating_sub(1), ..LedgerExtent::from_head(head) };
         let ended =
@@ -271,8 +279,10 @@ fn nodes_or_provers_differ(before: &LedgerKeys, after: &LedgerKeys) -> bool {
     (&before.nodes, &before.provers) != (&after.nodes, &after.provers)
 }
 
-/// Returns the keys that a change retires. If the change raises the majority, the result also includes the remaining
-/// nodes with the old threshold, because they sign alone until the new nodes have joined.
+/// Returns the node and prover keys that a configuration change retires.
+///
+/// If the change increases the number of required node signatures, the result also lists the continuing nodes with the
+/// old threshold. Only those nodes can sign heads until the new nodes have joined.
 fn keys_retired_by(change: &GovernedChange) -> Vec<RetiredKeys> {
     let (before, after) = (LedgerKeys::of(&change.before), LedgerKeys::of(&change.after));
     let hash: Option<Hash> = Some(change.hash());

@@ -7,8 +7,8 @@ use ledger::{Head, LogTime, SignedHead};
 
 use super::{Trust, TrustFault};
 
-/// The maximum number of observed heads that are queued for the next update. Each head takes about a kilobyte in the
-/// trust file, and one call to each node.
+/// The maximum number of heads that can wait for a consistency check in the next [`Trust::update`]. Each head takes
+/// about a kilobyte in the trust file, and costs one request to each node.
 pub const UNCOMPARED_MAX: usize = 64;
 
 /// Two signed heads that are evidence of a fork or a rollback.
@@ -29,8 +29,8 @@ pub struct HeadConflict {
 pub enum HeadConflictKind {
     /// The heads provably cannot belong to the same log.
     Fork,
-    /// The ledger ends before a previously seen head. The conflict is resolved automatically if the ledger later proves
-    /// to contain that head.
+    /// The ledger's log is shorter than a previously seen head shows. The conflict is resolved automatically if the
+    /// ledger later proves that it contains that head.
     Rollback,
 }
 
@@ -52,7 +52,7 @@ impl fmt::Display for HeadConflict {
     }
 }
 
-/// How a head relates to the newest one that was seen.
+/// The result of comparing a head offline with the newest trusted head.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum HeadComparison {
@@ -63,18 +63,19 @@ pub enum HeadComparison {
     Uncompared,
 }
 
-/// A restore that governors have signed.
+/// A restore from backup that the governors have approved with their signatures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize)]
 pub(super) struct ApprovedRestore {
     /// The last batch that survived the restore.
     pub(super) batch: u64,
     pub(super) epoch: u64,
-    /// When the governors approved the restore. Heads do not record their incarnation, so a head after the restored
-    /// batch but before this time is attributed to the old incarnation.
+    /// The time at which the governors approved the restore. Heads do not record their incarnation, so this time
+    /// identifies discarded heads: they have a batch number above `batch` and an earlier log time.
     pub(super) approved_at: LogTime,
 }
 
-/// Returns whether two heads cannot belong to the same history, judging only by their fields.
+/// Returns whether the fields of two heads show, without a consistency proof, that the heads cannot belong to the same
+/// history.
 pub(super) fn heads_contradict(first: &Head, second: &Head) -> bool {
     let (older, newer) = if first.batch <= second.batch { (first, second) } else { (second, first) };
     (older.batch == newer.batch && older != newer)
@@ -85,13 +86,13 @@ pub(super) fn heads_contradict(first: &Head, second: &Head) -> bool {
 }
 
 impl Trust {
-    /// The newest head that is known to continue all earlier ones.
+    /// Returns the newest trusted head, against which other heads are compared.
     #[must_use]
     pub const fn newest(&self) -> &SignedHead {
         &self.newest
     }
 
-    /// The heads that were seen offline since the last update.
+    /// Returns the heads that were observed offline and still await a consistency check by [`Self::update`].
     #[must_use]
     pub fn uncompared(&self) -> &[SignedHead] {
         &self.uncompared_heads
@@ -103,7 +104,7 @@ impl Trust {
         self.conflict.as_ref()
     }
 
-    /// Earlier conflicts that were resolved by a restore or an explicit acceptance.
+    /// Returns earlier conflicts between heads that were resolved by a restore or explicitly accepted by the user.
     #[must_use]
     pub fn past_conflicts(&self) -> &[HeadConflict] {
         &self.past_conflicts
@@ -120,7 +121,8 @@ impl Trust {
         let found = self.with_trusted_signatures(signed)?;
         let current_nodes = self.to_trusted_nodes(&self.keys.nodes);
         let contradicts = |known: &&SignedHead| heads_contradict(&known.head, &found.head);
-        // a head signed by retired keys may be forged, so it is not evidence of a fork
+        // Look for a contradiction only among heads that the current nodes signed. A head signed by retired keys may be
+        // forged, so it is not evidence of a fork.
         let refuting = self.uncompared_heads.iter().filter(contradicts).find(|known| current_nodes.signed(known));
         if let Some(known) = Some(&self.newest).filter(contradicts).or(refuting).cloned() {
             let batch = found.head.batch;
@@ -168,7 +170,8 @@ impl Trust {
     pub(super) fn ensure_not_lost(&self, head: &Head) -> Result<(), TrustFault> {
         let newest = &self.newest.head;
         let is_after = |restore: &ApprovedRestore| {
-            // the governor's clock may be ahead of the ledger's
+            // Cap the approval time at the newest head's log time, because the governor's clock may be ahead of the
+            // ledger's clock.
             let is_older = head.log_time < restore.approved_at.min(newest.log_time);
             head.batch > restore.batch && (head.epoch <= restore.epoch || is_older)
         };
@@ -176,8 +179,9 @@ impl Trust {
         if is_lost && head != newest { Err(TrustFault::Lost { batch: head.batch }) } else { Ok(()) }
     }
 
-    /// Returns whether `head` may belong to a discarded history, because it predates a past conflict that no
-    /// governor-signed restore explains. Only a consistency proof can then determine its history.
+    /// Returns whether `head` may belong to a discarded history. This is possible if the head predates a past fork or
+    /// rollback that was not a governor-approved restore. Only a consistency proof can then show whether the head is in
+    /// the current history.
     #[must_use]
     pub fn may_be_lost(&self, head: &Head) -> bool {
         let is_explained = |past: &HeadConflict| {

@@ -99,7 +99,8 @@ pub(super) struct RetiredKeys {
     /// The furthest point in the log for which the keys are trusted. This bound is needed because a signer can claim
     /// any epoch. `None` until a head of a later epoch is seen.
     pub(super) extent_max: Option<LedgerExtent>,
-    /// The hash of the signed change that retired the keys, or `None` if an explicit acceptance did.
+    /// The hash of the governor-signed change that retired the keys, or `None` if the user explicitly accepted new keys
+    /// instead.
     pub(super) change: Option<Hash>,
 }
 
@@ -171,7 +172,7 @@ impl FromStr for Fingerprint {
     type Err = FingerprintSyntax;
 
     fn from_str(text: &str) -> Result<Self, FingerprintSyntax> {
-        // word processors turn hyphens into dashes
+        // Accept Unicode dashes as separators too, because word processors turn hyphens into dashes.
         let is_separator =
             |character: &char| character.is_whitespace() || matches!(character, '-' | '.' | '\u{2010}'..='\u{2015}');
         let digit = |character: char| {

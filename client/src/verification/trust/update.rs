@@ -25,12 +25,12 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const NODE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for the remaining nodes after the first valid response.
 const REMAINING_NODES_TIMEOUT: Duration = Duration::from_secs(2);
-/// The maximum number of polls for a sufficiently signed head. A new head normally receives its signatures within one
-/// 200 ms round.
+/// The maximum number of times that a node is polled for a head with enough signatures. A new head normally collects
+/// its signatures within 200 ms.
 const SIGNATURE_POLLS_MAX: u32 = 50;
 const SIGNATURE_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The maximum number of times that a node is queried again because the epoch changed during the query. A new ledger
-/// starts one epoch per protocol version.
+/// The maximum number of times that a node is queried again because the epoch changed during the query. Several retries
+/// can be needed, because a new ledger starts an epoch for each protocol version that it activates.
 const EPOCH_CHANGE_RETRIES_MAX: u32 = 10;
 const SETTINGS_CHANGING_MESSAGE: &str = "the ledger's settings are changing";
 
@@ -47,7 +47,8 @@ pub struct Acceptance {
     pub old_keys: bool,
 }
 
-/// How the ledger's head relates to the one that was seen before.
+/// How the ledger's new head relates to the previously trusted head: either it provably extends that head, or it was
+/// accepted for the stated reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Continuity {
@@ -55,9 +56,11 @@ pub enum Continuity {
     Proved,
     /// The governors approved a restore to this batch. All later batches were lost.
     Restored(u64),
-    /// Continuity is unknown, because the proof was pruned under a retention period that the governors approved.
+    /// The new head cannot be proved to extend the previous head, because the consistency proof was pruned under a
+    /// retention period that the governors approved.
     Pruned,
-    /// Continuity is disproved or unknown, but the user explicitly accepted the new history.
+    /// The new head is not proved to extend the previous head, and may contradict it, but the user explicitly accepted
+    /// the new history.
     Accepted,
 }
 
@@ -65,17 +68,19 @@ pub enum Continuity {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TrustUpdate {
-    /// How the keys have changed, one sentence each.
+    /// A one-sentence description of each change to the trusted keys.
     pub differences: Vec<String>,
     /// The newest trusted head before the update.
     pub previous: Head,
     /// How the new head relates to the previous head.
     pub continuity: Continuity,
-    /// How many heads that were seen offline are proved to be in the ledger.
+    /// The number of heads, previously observed offline, that this update proved to be part of the ledger's history.
     pub compared: usize,
-    /// The heads observed offline that belong to a history that the ledger has discarded.
+    /// The heads seen during offline verification that are no longer in the ledger's history, for example after a
+    /// restore.
     pub lost: Vec<Head>,
-    /// The heads observed offline whose consistency proofs have been pruned.
+    /// The heads seen during offline verification that could not be checked, because their consistency proofs have been
+    /// pruned.
     pub pruned: Vec<Head>,
     /// Problems with individual nodes that did not prevent the update, because other nodes responded correctly.
     pub warnings: Vec<String>,
@@ -93,9 +98,11 @@ enum HeadConsistency {
 type NodeResult<T> = Result<(Trust, T), TrustFault>;
 
 impl Trust {
-    /// Creates a trust state from the keys that the nodes report. If `expected` is given, the ledger must have that
-    /// fingerprint, or have had it before an unbroken chain of governor-signed changes. Otherwise this is trust on
-    /// first use, so compare [`Self::fingerprint`] with another participant's.
+    /// Creates a trust state from the keys that the nodes report.
+    ///
+    /// If `expected` is given, it must be the ledger's current fingerprint, or an earlier fingerprint from which
+    /// governor-signed changes lead to the current keys. Without `expected`, this is trust on first use, so compare
+    /// [`Self::fingerprint`] with another participant's.
     ///
     /// # Errors
     /// If no node responds, the nodes disagree, or the fingerprint differs.
@@ -179,8 +186,9 @@ impl Trust {
             Err(unapproved) => return Err(unapproved),
         };
         if !acceptance.history {
-            // A newly approved restore may roll back further than an earlier restore, and then reuses the batch numbers
-            // and epochs that the earlier restore discarded.
+            // If this update approves a restore, check the head against the updated trust state. The old state could
+            // wrongly reject the head as discarded, because a restore to an earlier point reuses batch numbers and
+            // epochs.
             let current = if discontinuities.restored_head.is_some() { &next } else { self };
             current.ensure_not_lost(&new_head.head)?;
         }
@@ -202,7 +210,8 @@ impl Trust {
         Ok((next, update))
     }
 
-    /// Polls for a head that enough trusted nodes have signed, in the same epoch as `claimed` and no older.
+    /// Polls `node` until it serves a head that enough trusted nodes have signed. The head must be at least as new as
+    /// `claimed`, and in the same epoch.
     async fn poll_signed_head(&self, node: &Client, claimed: &Head) -> Result<SignedHead, TrustFault> {
         let mut last =
             TrustFault::TooFewNodes { batch: claimed.batch, found: 0, required: self.keys.nodes.required.into() };
@@ -223,7 +232,8 @@ impl Trust {
         Err(last)
     }
 
-    /// Checks how `new_head` relates to the newest trusted head, and replaces that head if the relation is acceptable.
+    /// Makes `new_head` the newest trusted head. The new head must extend the previous head, unless the governors or
+    /// the user have approved the discontinuity.
     async fn advance(
         &mut self,
         node: &Client,
@@ -254,8 +264,8 @@ impl Trust {
             }
             (HeadConsistency::Conflict(kind), _) => return Err(TrustFault::Conflict(Box::new(conflict(kind, known)))),
         };
-        // a rollback is detected again by every update, but a fork is not, so a recorded fork must be resolved
-        // explicitly
+        // Clear a recorded fork only if a restore undid it or the user accepts the new history. A recorded rollback can
+        // always be cleared, because every update would detect it again.
         if let Some(fork) = self.conflict.take().filter(|existing| existing.kind == HeadConflictKind::Fork) {
             let is_undone = discontinuities
                 .restored_head
@@ -263,7 +273,8 @@ impl Trust {
             if !is_undone && !acceptance.history {
                 return Err(TrustFault::Conflict(Box::new(fork)));
             }
-            // record the abandoned head as the conflict's `known` head
+            // Order the fork's two heads so that `known` is the head that the ledger discarded. Later checks treat that
+            // head as lost.
             let is_in_history =
                 check_head_consistency(node, &fork.known.head, &new_head.head).await? == HeadConsistency::Proved;
             self.past_conflicts.push(if is_in_history {
@@ -307,8 +318,8 @@ impl Trust {
         Ok(())
     }
 
-    /// Returns whether the log of an unsigned head, such as one from a stream, is a prefix of the newest trusted head's
-    /// log. Returns `None` if the proof is pruned.
+    /// Returns whether the log that `head` commits to is a prefix of the trusted log. The head need not be signed, so
+    /// it may come from a stream. Returns `None` if the consistency proof has been pruned.
     ///
     /// # Errors
     /// If no node provides a valid consistency proof.
@@ -385,7 +396,8 @@ async fn check_log_consistency(node: &Client, known: &Head, newest: &Head) -> Re
         Err(pruned) if pruned.kind == ProblemKind::PositionUnavailable => return Ok(HeadConsistency::Pruned),
         response => response?,
     };
-    // a valid proof with a different old root shows that the newest log has a different prefix
+    // Verify the proof against the old root that the node supplied. If the proof is valid but that root differs from
+    // the known head's root, the ledger has forked.
     match verify_consistency(known.size.get(), &proof.old_root, newest.size.get(), &newest.log_root, &proof.hashes) {
         Ok(()) if proof.old_root == known.log_root => Ok(HeadConsistency::Proved),
         Ok(()) => Ok(HeadConsistency::Conflict(HeadConflictKind::Fork)),

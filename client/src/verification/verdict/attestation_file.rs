@@ -8,14 +8,14 @@ use super::{InvalidFile, content, readable};
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AttestationFile {
-    /// The attestation.
+    /// The attestation decoded from the file.
     pub attestation: Attestation,
     /// The attestation's number on the ledger, if the file includes it. No signature covers this number.
     pub number: Option<u64>,
 }
 
 impl AttestationFile {
-    /// Reads a file, as bytes, in hexadecimal or as JSON.
+    /// Parses an attestation file in binary, hexadecimal or JSON format.
     ///
     /// # Errors
     /// If the file contains no attestation, or a human-readable field is incorrect or unknown.

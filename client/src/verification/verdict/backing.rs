@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ledger::{AssetType, Body, EventKind, Intent, Party, SettlementEvent};
 
-/// Returns each signer and asset for which the signer's actual net gain is less than the transaction's events and
-/// supply changes imply.
+/// Finds the signers whose balance of an asset increases by less than the transaction's declared payments and supply
+/// changes imply. Returns each such signer with the asset.
 pub(super) fn underpaid_signers(body: &Body, events: &[SettlementEvent]) -> BTreeSet<(Party, AssetType)> {
     let Intent::Movements(movements) = &body.intent else { return BTreeSet::new() };
     // sum the high and low 64 bits separately, so that no sum overflows

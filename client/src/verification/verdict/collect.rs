@@ -69,8 +69,8 @@ impl Client {
         self.proof_of_terms(*terms, None).await
     }
 
-    /// Fetches the node-signed description of each asset that has one. Nodes of older versions do not sign
-    /// descriptions, so they yield an empty list.
+    /// Fetches the node-signed description (name and decimal places) of each asset that has one. Returns an empty list
+    /// from older nodes, which do not sign descriptions.
     ///
     /// # Errors
     /// If no node responds in time.
@@ -126,7 +126,8 @@ impl Client {
     }
 }
 
-/// Returns the transactions that created the allocations of `terms` that the proved transaction spends.
+/// Finds the allocations of `terms` among the inputs of the proved transaction, and returns the ids of the transactions
+/// that created them.
 fn allocation_origins(proof: &TransactionProof, terms: TermsId) -> Vec<TransactionId> {
     let intent = ReceivedTransaction::decode(&proof.transaction).map(|it| it.into_transaction().body.intent);
     let Ok(Intent::Movements(movements)) = intent else { return Vec::new() };

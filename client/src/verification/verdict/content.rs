@@ -16,7 +16,8 @@ pub(super) type JsonFields = Map<String, Value>;
 
 const WHITESPACE: [char; 4] = [' ', '\t', '\r', '\n'];
 
-/// Decodes the value in a file. For a JSON file, also returns the fields other than `canonical`.
+/// Decodes a value from a file in binary, hexadecimal or JSON format. For a JSON file, also returns the fields other
+/// than `canonical`.
 pub(super) fn read<T: BorshDeserialize>(content: &[u8], value_name: &str) -> Result<(T, JsonFields), InvalidFile> {
     let binary_fault = match decode_exact(content, value_name) {
         Ok(value) => return Ok((value, JsonFields::new())),

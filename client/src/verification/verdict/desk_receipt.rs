@@ -22,7 +22,8 @@ use crate::verification::proof::{TrustedPolicies, validate_transaction};
 /// The latest Unix time, in milliseconds, that RFC 3339 can represent.
 const TIME_MS_MAX: u64 = 253_402_300_799_999;
 
-/// Checks the `settlement` field against the verified data, and makes that settlement the file's subject.
+/// Checks the `settlement` field of a desk's receipt against the signed data in `file`. On success, sets `file.subject`
+/// to the matching settlement and records any claims that could not be verified.
 pub(super) fn check(
     file: &mut VerifiedFile,
     claimed: &Value,
@@ -67,8 +68,8 @@ pub(super) fn check(
     }))
 }
 
-/// Verifies the signatures of the `earlier_transactions`, and returns the events of each. This does not prove that the
-/// transactions committed.
+/// Verifies the signatures of the transactions in the receipt's `earlier_transactions` field, and returns each
+/// transaction's events. This does not prove that the transactions committed.
 fn earlier_events(
     field: Option<&Value>,
     last: &VerifiedTransaction,
@@ -87,7 +88,8 @@ fn earlier_events(
     field.as_array().ok_or_else(unreadable)?.iter().map(events).collect()
 }
 
-/// Adds the legs and references of the proposals whose funds the last transaction spends, and which have therefore committed.
+/// Returns the settlement with the legs and references of its earlier proposals added. A proposal's references are
+/// added only if the last transaction spends its funds, which proves that the proposal committed.
 fn with_proposals(
     found: &ProvedSettlement,
     last: &VerifiedTransaction,
@@ -110,7 +112,8 @@ fn with_proposals(
             if inputs.iter().any(|input| input.origin.transaction == event.transaction) {
                 settlement.merge_event_details(event);
             } else if settlement.legs.is_empty() {
-                // the terms id commits to the legs, so they are authentic even if this transaction never committed
+                // Use this event's legs even though its transaction may not have committed. The terms id is a hash that
+                // covers the legs, so they are authentic.
                 settlement.legs.clone_from(&event.legs);
             }
         }
@@ -119,13 +122,14 @@ fn with_proposals(
     Ok(settlement)
 }
 
-/// The desk's claims that the signed data does not confirm.
+/// The statements in a desk's receipt that the receipt's signed data does not confirm.
 #[derive(Default)]
 struct UnverifiedClaims {
-    /// The desk's names for parties, where the local address book does not have those names.
+    /// The party names that the desk uses but that the local address book does not contain.
     names: BTreeMap<String, Party>,
     claims: Vec<String>,
-    /// The claims that no file can prove, which [`VerifiedFile::unproved_claims`] therefore omits.
+    /// The statements in a desk's receipt that no signed data could ever prove, such as that funds are still locked.
+    /// [`VerifiedFile::unproved_claims`] omits them.
     caveats: Vec<String>,
 }
 
@@ -193,7 +197,8 @@ impl ClaimChecker<'_> {
         Ok(())
     }
 
-    /// Checks the claimed status. A desk includes an expiry if and only if funds are locked.
+    /// Checks the desk's `status` field against the proved state of the settlement. `has_expiry` means that the desk
+    /// claims that funds are locked, because only then does a desk include an expiry time.
     fn check_status(&mut self, path: &str, claimed: &Value, has_expiry: bool) -> Result<(), InvalidFile> {
         let count = |is_lock| {
             self.terms_events()
@@ -215,8 +220,9 @@ impl ClaimChecker<'_> {
         Ok(())
     }
 
-    /// Checks the claimed desk cursor, which encodes the event's log position. Since commit 192cb2b7, desks append the
-    /// digit 1 and a hash of the transaction id and time.
+    /// Checks the desk's event cursor (the `position` field) against the settlement's event. Accepts both formats:
+    /// older desks encode only the event's log position, and newer desks append the digit 1 and a hash of the
+    /// transaction id and time.
     fn check_cursor(&self, path: &str, claimed: &Value) -> Result<(), InvalidFile> {
         let settlement = self.settlement;
         let time = (settlement.event != EventKind::Proposed).then_some(settlement.time);
@@ -240,8 +246,9 @@ impl ClaimChecker<'_> {
         let newest = head.batch.saturating_sub(u64::from(record.log_time < head.log_time));
         let batch = claimed.as_u64().filter(|batch| (1..=newest).contains(batch));
         let batch = batch.ok_or_else(|| contradiction(path, claimed, &json!(format!("1 to {newest}"))))?;
-        // each later batch in the same millisecond contains at least one later transaction, unless it is a
-        // configuration change
+        // Check that the claimed batch number is plausible. If the transaction has the head's log time, each batch
+        // between the claimed batch and the head needs at least one later transaction, because only configuration
+        // changes are empty.
         let is_plausible = record.log_time < head.log_time
             || head.batch - batch < head.size.get().saturating_sub(record.sequence.get());
         let claim = format!("that the batch is {batch}");
@@ -264,7 +271,8 @@ impl ClaimChecker<'_> {
         if is_known {
             return Ok(());
         }
-        // an older desk may know of funds that other transactions have locked, and gives the earliest expiry
+        // Accept an earlier expiry as an unverified claim. An older desk reports the earliest expiry of all locked
+        // funds, including funds locked by transactions that it omits from the file.
         let earliest_expiry = self.settlement.allocations.iter().map(|it| it.expires_at).min().map(format_time);
         let is_possible = |text: &str| {
             humantime::parse_rfc3339(text).is_ok()
@@ -277,7 +285,8 @@ impl ClaimChecker<'_> {
         Ok(())
     }
 
-    /// All events of the terms, committed or only signed.
+    /// Returns all events in the file for this settlement's terms, including events of earlier transactions that are
+    /// not proved to have committed.
     fn terms_events(&self) -> impl Iterator<Item = &SettlementEvent> {
         let all = self.earlier_events.iter().flatten().chain(&self.last_transaction.events);
         all.filter(|event| event.terms.is_some() && event.terms == self.settlement.terms)
@@ -367,7 +376,8 @@ impl ClaimChecker<'_> {
         if let Some((_, known)) = self.book.entry(text) {
             return if known == party { Ok(()) } else { Err(name_mismatch(path, text, &party.address())) };
         }
-        // a desk has one name for each party
+        // Refuse a name that is used for two parties, or a party with two names, because a desk gives each party
+        // exactly one name.
         let is_inconsistent = self.unverified.names.iter().any(|(name, named)| (name == text) != (*named == party));
         if is_inconsistent || AddressBook::valid_name(text).is_err() {
             return Err(differs());
@@ -406,8 +416,8 @@ impl ClaimChecker<'_> {
             references.iter().filter(|(_, it)| *it == reference).map(|(party, _)| *party).collect()
         };
         let mut owners = owners_in(&settlement.references);
-        // a desk records a queued sale under a derived reference, and the nonce of the terms confirms the seller's
-        // original reference
+        // Also accept `REFERENCE (offer …)`, the derived reference under which a desk records a queued sale. The nonce
+        // of the terms confirms the seller's original reference.
         let offer = format!("{} (offer ", reference.as_str());
         let is_committed =
             !owners.is_empty() || settlement.references.iter().any(|(_, it)| it.as_str().starts_with(&offer));

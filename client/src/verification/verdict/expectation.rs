@@ -10,7 +10,7 @@ use crate::transaction::text::{look_alike, quoted_text};
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ExpectedAmount {
-    /// An amount in minor units, which can be compared without an asset description.
+    /// An amount in minor units, which can be compared without knowing the asset's decimal places.
     Minor(Quantity),
     /// An amount in whole units, such as `1000.50`. The file must prove the asset's decimals. A number without a
     /// decimal point is accepted only if the asset has no decimals, because a wallet reads such a number as minor
@@ -34,11 +34,12 @@ pub struct SettlementExpectation {
     legs: Vec<ExpectedLeg>,
 }
 
-/// Why a valid file does not prove what was expected.
+/// The reason why a valid receipt or proof file does not show the expected settlement.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum UnmetExpectation {
-    /// No settlement has the reference.
+    /// No settlement in the file has the expected reference. The flag is true if the expectation also specified the
+    /// reference's owner.
     #[error("it has no settlement with the reference {}{}", quoted_text(.0), if *.1 { " of that party" } else { "" })]
     Reference(String, bool),
     /// An expected amount cannot be turned into minor units.
@@ -52,10 +53,10 @@ pub enum UnmetExpectation {
     /// No settlement has exactly the expected legs.
     #[error("{0}")]
     Legs(String),
-    /// The verdict differs from the expected state.
+    /// The settlement state that the file proves differs from the expected state.
     #[error("the verdict is \"{}\", not \"{}\"", .found.name(), .expected.name())]
     State {
-        /// The verdict on the selected settlements.
+        /// The state that the file proves for the matching settlements.
         found: ProofVerdict,
         /// The state that the expectation requires.
         expected: ProofVerdict,
@@ -63,26 +64,27 @@ pub enum UnmetExpectation {
 }
 
 impl SettlementExpectation {
-    /// Expects that every leg was paid.
+    /// Creates an expectation that the settlement has settled, meaning that every leg was paid.
     #[must_use]
     pub fn settled() -> Self {
         Self::default().state(ProofVerdict::Settled)
     }
 
-    /// Expects this state. Every committed transaction meets `Committed`.
+    /// Requires the selected settlements to be in `state`. [`ProofVerdict::Committed`] is satisfied by any committed
+    /// transaction.
     #[must_use]
     pub fn state(self, state: ProofVerdict) -> Self {
         Self { state: Some(state), ..self }
     }
 
-    /// Selects the settlements with this reference, or a look-alike of it. Any party can use any reference, so also
-    /// specify its `owner` or the legs.
+    /// Restricts the expectation to settlements with this reference, or with a different spelling that looks the same.
+    /// Any party can use any reference, so also specify the reference's `owner` or the legs.
     #[must_use]
     pub fn reference(self, reference: &str, owner: Option<Party>) -> Self {
         Self { reference: Some((reference.to_owned(), owner)), ..self }
     }
 
-    /// Adds a leg. A settlement is selected if it has exactly the legs that were added, in any order.
+    /// Adds an expected leg. A settlement matches only if it has exactly the expected legs, in any order.
     #[must_use]
     pub fn leg(mut self, payer: Party, receiver: Party, amount: ExpectedAmount, asset: AssetType) -> Self {
         self.legs.push(ExpectedLeg { payer, receiver, amount, asset });
@@ -91,10 +93,12 @@ impl SettlementExpectation {
 }
 
 impl VerifiedFile {
-    /// The settlements that an expectation selects, if there are any and all have its state.
+    /// Checks the file against an expectation, and returns the settlements that match the expected reference and legs.
+    /// All of them must be in the expected state.
     ///
     /// # Errors
-    /// The first part of the expectation that the file does not prove.
+    /// If no settlement matches the expected reference or legs, or the state differs. The first unmet condition is
+    /// reported.
     pub fn expect(&self, expectation: &SettlementExpectation) -> Result<Vec<&ProvedSettlement>, UnmetExpectation> {
         let selected = self.filter_by_legs(self.filter_by_reference(expectation)?, expectation)?;
         let found = self.verdict_on(&selected);

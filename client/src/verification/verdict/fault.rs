@@ -38,7 +38,7 @@ pub enum InvalidFile {
     /// The proof of one transaction is invalid.
     #[error("{fault} (transaction {transaction})")]
     Transaction {
-        /// The transaction that the receipt names.
+        /// The id of the transaction whose proof is invalid.
         transaction: TransactionId,
         /// The reason why the transaction's proof is invalid.
         fault: InvalidProof,

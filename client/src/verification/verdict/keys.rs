@@ -20,8 +20,8 @@ pub trait KeySource {
         (Vec::new(), 0)
     }
 
-    /// Returns the currently trusted nodes, if keys can change. Asset descriptions are signed by the current nodes,
-    /// even if former nodes signed the receipt.
+    /// Returns the currently trusted nodes, or `None` if this source's keys never change. These nodes are needed
+    /// because asset descriptions are signed by the current nodes, even if former nodes signed the receipt.
     fn present_nodes(&self) -> Option<TrustedNodes> {
         None
     }
@@ -44,13 +44,13 @@ pub struct FixedKeys {
 }
 
 impl FixedKeys {
-    /// Trusts these nodes, and requires no attestations.
+    /// Creates a key source that trusts these nodes and requires no attestations.
     #[must_use]
     pub const fn new(nodes: TrustedNodes) -> Self {
         Self { nodes, provers: Vec::new(), provers_required: 0 }
     }
 
-    /// Also requires each batch to be proved by at least `required` of these provers.
+    /// Adds the requirement that at least `required` of these provers have proved each batch.
     #[must_use]
     pub fn with_provers(self, provers: Vec<Party>, required: usize) -> Self {
         Self { provers, provers_required: required, ..self }

@@ -27,11 +27,12 @@ pub fn verify_proof(content: &[u8], keys: &mut dyn KeySource) -> Result<Verified
 pub struct ProofFile {
     /// The settlement's transactions with their proofs, oldest first.
     pub transactions: Vec<TransactionProof>,
-    /// The id of the settlement's terms, or of its payment reference. `None` in a version 1 file.
+    /// The id of the settlement that the file proves: its terms id, or the id of its payment reference. `None` in a
+    /// version 1 file.
     pub subject: Option<Hash>,
-    /// The signed descriptions of the settlement's assets. Empty in a version 1 file.
+    /// The node-signed names and decimal places of the settlement's assets. Empty in a version 1 file.
     pub descriptions: Vec<SignedDescription>,
-    /// Signed statements of the signers' policies. Empty before version 3.
+    /// Node-signed records of the signing policies of the transactions' signers. Empty before format version 3.
     pub policies: Vec<SignedPolicyStatement>,
 }
 
@@ -42,20 +43,21 @@ impl ProofFile {
         Self { transactions, subject: Some(subject), descriptions, policies: Vec::new() }
     }
 
-    /// The subject of a proof about this event's settlement.
+    /// Returns the id of the settlement that `event` belongs to, for use as a proof file's `subject` field.
     #[doc(hidden)]
     #[must_use]
     pub fn subject_of(event: &ledger::SettlementEvent) -> Hash {
         settlement_id(event)
     }
 
-    /// Adds the result of [`crate::Client::policy_statements`]. Unless that is empty, the file then has version 3.
+    /// Adds the signing policy statements from [`crate::Client::policy_statements`]. A file with at least one statement
+    /// is written in format version 3.
     #[must_use]
     pub fn with_policies(self, policies: Vec<SignedPolicyStatement>) -> Self {
         Self { policies, ..self }
     }
 
-    /// Reads a file of any version, as bytes, in hexadecimal or as JSON.
+    /// Parses a proof file of any version, in binary, hexadecimal or JSON format.
     ///
     /// # Errors
     /// If the content is not a proof file, or has unexpected fields.
@@ -124,7 +126,8 @@ impl ProofFile {
             VerifiedFile::from_transactions(transactions, &self.descriptions, keys.present_nodes().as_ref())?;
         let concerns_subject =
             |it: &VerifiedTransaction| it.events.iter().any(|event| Some(settlement_id(event)) == self.subject);
-        // a payment without a reference is named by its transaction
+        // If the file's `subject` is the id of its only transaction, the file proves a payment without a reference.
+        // Infer that payment from the transaction.
         if let [only] = file.transactions.as_slice()
             && self.subject.is_some_and(|it| it.as_bytes() == only.receipt.record.transaction.as_bytes())
         {

@@ -12,7 +12,8 @@ use super::{InvalidFile, KeySource, VerifiedFile, VerifiedTransaction, desk_rece
 use crate::transaction::address_book::AddressBook;
 use crate::verification::proof::{TrustedPolicies, decode_and_verify_transaction, verify_receipt_signatures};
 
-/// A receipt with the other content of its file. The content is untrusted until [`Self::verify`] succeeds.
+/// A parsed receipt file: the receipt, and any accompanying transaction, asset descriptions, policy statements and JSON
+/// fields. The content is untrusted until [`Self::verify`] succeeds.
 #[derive(Debug, Clone)]
 pub struct ReceiptFile {
     receipt: Receipt,
@@ -23,13 +24,13 @@ pub struct ReceiptFile {
 }
 
 impl ReceiptFile {
-    /// Reads a file, as bytes, in hexadecimal or as JSON.
+    /// Parses a receipt file in binary, hexadecimal or JSON format, without verifying it.
     ///
     /// # Errors
     /// If the content is not a receipt file.
     pub fn read(content: &[u8]) -> Result<Self, InvalidFile> {
         let (receipt, mut readable_fields) = content::read(content, "receipt")?;
-        // generated clients write null for omitted fields
+        // Treat null fields as absent, because generated API clients write null for omitted fields.
         readable_fields.retain(|_, value| !value.is_null());
         let transaction = readable_fields.remove("transaction_canonical");
         let transaction =
@@ -41,14 +42,14 @@ impl ReceiptFile {
         Ok(Self { receipt, transaction, descriptions, policies, readable_fields })
     }
 
-    /// The receipt, not verified.
+    /// Returns the file's receipt without verifying it.
     #[must_use]
     pub const fn receipt(&self) -> &Receipt {
         &self.receipt
     }
 
-    /// Verifies the receipt and all other content of the file. A desk's names for parties are compared with the address
-    /// book if it contains them.
+    /// Verifies the receipt and all other content of the file. Party names in a desk's receipt are checked against the
+    /// address book `book`, if the names are listed there.
     ///
     /// # Errors
     /// If a signature or proof is invalid, too few trusted nodes have signed, or a human-readable field is incorrect or

@@ -12,7 +12,8 @@ use super::backing::underpaid_signers;
 use crate::transaction::netted::as_netted_payment;
 use crate::transaction::text::quoted_text;
 
-/// The state that a file proves. Only `Settled` is final, because a file cannot show later events.
+/// The settlement state that a receipt or proof file proves. Only `Settled` is final, because a file cannot show events
+/// that happened after it was created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum ProofVerdict {
@@ -20,13 +21,13 @@ pub enum ProofVerdict {
     Settled,
     /// Funds were allocated to the terms. The file does not show whether they later settled or were refunded.
     Proposed,
-    /// A party rejected the terms, which returned funds.
+    /// A party rejected the terms, and the allocated funds were refunded.
     Rejected,
-    /// A payer took its funds back.
+    /// A payer withdrew the funds that it had allocated to the terms.
     Withdrawn,
     /// The allocated funds expired and were refunded.
     Expired,
-    /// The settlements are in different states.
+    /// The file shows several settlements, and they are not all in the same state.
     Mixed,
     /// A transaction took effect, but the file shows no payment and no terms.
     Committed,
@@ -35,7 +36,7 @@ pub enum ProofVerdict {
 }
 
 impl ProofVerdict {
-    /// The verdict as one word.
+    /// Returns the verdict's lower-case name, such as `settled`.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -75,11 +76,11 @@ pub struct ProvedSettlement {
     pub transaction: TransactionId,
     /// The log time at which the settlement reached its state.
     pub time: LogTime,
-    /// The terms; `None` for a payment, unless it was netted.
+    /// The id of the settlement's terms. `None` for a payment, unless the payment was settled through netting.
     pub terms: Option<TermsId>,
     /// The settlement's legs. Empty if the file contains only a withdrawal or an expiry, which do not reveal the terms.
     pub legs: Vec<Leg>,
-    /// The references in the file, oldest first.
+    /// The settlement's references that appear in the file, each with the party that owns it, oldest first.
     pub references: Vec<(Party, SettlementReference)>,
     /// The allocations that were created or refunded when the settlement reached its state.
     pub allocations: Vec<Allocation>,
@@ -162,7 +163,8 @@ impl ProvedSettlement {
 }
 
 impl VerifiedTransaction {
-    /// The payment that the transaction makes without a reference, if it does nothing else.
+    /// Returns the transaction as a settlement if it is a plain, committed payment without a reference. Returns `None`
+    /// for any other transaction.
     pub(super) fn unreferenced_payment(&self) -> Option<ProvedSettlement> {
         let received = self
             .transaction

@@ -33,27 +33,28 @@ pub struct VerifiedTransaction {
     pub signature_provers: BTreeSet<Party>,
 }
 
-/// Why an amount can only be given in minor units.
+/// The reason why a file does not prove an asset's decimal places, so that its amounts can be shown only in minor
+/// units.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 #[non_exhaustive]
 pub enum MinorUnits {
-    /// The file has no description of the asset.
+    /// The file does not contain the asset's description, which defines its decimal places.
     #[error(
         "the file has no signed description of the asset: its issuer published none, or the file was created without it"
     )]
     Undescribed,
-    /// Too few trusted nodes signed the description.
+    /// Too few trusted nodes signed the asset description, which defines the asset's decimal places.
     #[error("{found} of the trusted nodes signed its description, but {required} are required")]
     TooFewSignatures {
-        /// The number of distinct trusted nodes that signed the description.
+        /// The number of distinct trusted nodes that signed the asset description.
         found: usize,
         /// The number of trusted nodes that must sign.
         required: usize,
     },
-    /// The issuer had not yet described the asset when the settlement began.
+    /// The issuer published the asset's decimal places only after the settlement began.
     #[error("the amount was agreed before its issuer gave it {decimals} decimals")]
     DescribedLater {
-        /// The decimals in the later description.
+        /// The number of decimal places that the issuer published after the settlement began.
         decimals: u8,
     },
 }
@@ -67,12 +68,14 @@ pub struct VerifiedFile {
     pub transactions: Vec<VerifiedTransaction>,
     /// All settlements in the file's transactions. One transaction may contain hundreds.
     pub settlements: Vec<ProvedSettlement>,
-    /// The id of the settlement that the file is about, if it names one.
+    /// The id of the settlement that the file was created to prove, or `None` if the file does not specify a
+    /// settlement.
     pub subject: Option<Hash>,
     /// Descriptions of the claims in the file that could not be checked and do not affect the verdict. They are safe to
     /// print.
     pub unchecked: Vec<String>,
-    /// The entries of `unchecked` that are consistent with the evidence, but that no file can prove.
+    /// The claims in `unchecked` that are consistent with the signed data but that no file could ever prove, such as
+    /// that a proposal is still open.
     pub(super) caveats: Vec<String>,
     descriptions: BTreeMap<AssetType, Result<FirstDescription, MinorUnits>>,
 }
@@ -128,14 +131,15 @@ impl VerifiedFile {
             .collect()
     }
 
-    /// Returns the settlements that match the file's subject, or all settlements if the file has no subject.
+    /// Returns the settlements that the file was created to prove: those whose id equals `subject`, or all settlements
+    /// if `subject` is `None`.
     #[must_use]
     pub fn about(&self) -> Vec<&ProvedSettlement> {
         self.settlements.iter().filter(|it| self.subject.is_none_or(|subject| it.id == subject)).collect()
     }
 
-    /// Returns the verdict on the settlements that the file is [about](Self::about). The verdict does not check parties
-    /// or amounts: use [`Self::expect`] for that.
+    /// Returns the proved state of the settlements that [`Self::about`] selects. This does not check parties or
+    /// amounts: use [`Self::expect`] for that.
     #[must_use]
     pub fn verdict(&self) -> ProofVerdict {
         self.verdict_on(&self.about())
@@ -154,7 +158,7 @@ impl VerifiedFile {
         }
     }
 
-    /// The first description of an asset.
+    /// Returns the first description that the issuer published for an asset, which defines the asset's decimal places.
     ///
     /// # Errors
     /// If the file has no description of the asset that enough trusted nodes signed.
@@ -162,7 +166,7 @@ impl VerifiedFile {
         self.descriptions.get(asset).ok_or(MinorUnits::Undescribed)?.as_ref().map_err(|reason| *reason)
     }
 
-    /// The decimals of an asset in one settlement.
+    /// Returns the number of decimal places that apply to amounts of `asset` in `settlement`.
     ///
     /// # Errors
     /// If the file does not prove that the asset was described before the settlement began.

@@ -165,7 +165,7 @@ async fn a_client_on_a_congested_line_stops_switching_nodes() {
     let (_, hosts, client) = cluster(2);
     let transaction = signed_issue(&client).await;
     hosts.iter().for_each(|host| host.configure(|behaviour| behaviour.response_latency = Duration::from_secs(8)));
-    // the node that most recently received the transaction responds slowly to probes
+    // Simulate congestion: whichever node most recently received the transaction responds slowly to probes.
     let congest = async {
         loop {
             for (position, host) in hosts.iter().enumerate() {

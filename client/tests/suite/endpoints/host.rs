@@ -34,9 +34,9 @@ struct HostState {
 pub(crate) struct Behaviour {
     pub(crate) node: Arc<LocalNode>,
     pub(crate) incarnation: Option<u8>,
-    /// Replaces the key of the ledger's only member.
+    /// If set, `get_cluster` responses report the key with this seed as the key of the ledger's only member.
     pub(crate) member_key: Option<u8>,
-    /// Replaces the ids that the node reports.
+    /// If set, overrides the node id and the leader id in `get_cluster` responses.
     pub(crate) node_and_leader: Option<(u64, u64)>,
     pub(crate) probe_latency: Duration,
     /// The latency of all responses other than `get_cluster` probes.
@@ -173,7 +173,7 @@ impl Entropy for CountingEntropy {
     }
 }
 
-/// A client that starts with the first of these hosts.
+/// Returns a builder for a client that uses `hosts` as its endpoints, starting with the first.
 pub(crate) fn builder(ledger: &LocalLedger, hosts: &[FreezableNode]) -> ClientBuilder {
     let builder = ledger.client_builder().entropy(Arc::<CountingEntropy>::default());
     hosts.iter().fold(builder, |builder, host| builder.node(host.clone().into_node()))

@@ -108,7 +108,7 @@ async fn a_client_reports_a_restore_and_stops_using_the_ledger() {
     let wallet = Wallet::open(&client, &[bank_key().party()], WalletOptions::default()).await.unwrap();
     let transaction = signed_issue(&client).await;
     sleep(IDLE_PERIOD).await;
-    // a restore begins with one node
+    // Simulate a restore. A restored cluster starts with a single node, so the second endpoint is down.
     hosts[1].behaviour().node.stop();
     hosts[0].replace_node(&restored, Some(2));
     let newcomer = restored.client();

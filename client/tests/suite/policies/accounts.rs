@@ -1,4 +1,4 @@
-//! Rotation through the settlement API.
+//! Tests of key rotation through the settlement API.
 
 use std::sync::Arc;
 
@@ -11,8 +11,8 @@ use futures::future::{join_all, try_join_all};
 use super::{HOUR, key_signers, public_key, rotate};
 use crate::support::key;
 
-/// Two funded accounts: Alice (key 1) has 1,000 USD, and Bob (key 2) has 50 BOND. Bob's account also holds keys 12 and
-/// 13.
+/// A fixture with two funded accounts: Alice (key seed 1) has 1,000 USD, and Bob (key seed 2) has 50 BOND. Bob's
+/// account can also sign with key seeds 12 and 13, so that tests can rotate his key.
 struct RotationFixture {
     local: LocalLedger,
     alice: Account,

@@ -1,4 +1,4 @@
-//! Terms to which funds were locked more than once.
+//! Tests of trades whose terms have several allocations for the same leg.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Every timeout can be set to `Duration::MAX`.
+//! Tests that every timeout can be set to `Duration::MAX`.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! An account pays whenever its party has the funds.
+//! Tests that an account's payments succeed whenever its party has sufficient funds.
 
 use client::{Account, Wallet, WalletOptions};
 use futures::future::join_all;

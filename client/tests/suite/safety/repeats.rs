@@ -1,4 +1,5 @@
-//! A repeated operation is reported as repeated, even if the first one has consumed its funds or its proposal.
+//! Tests that a repeated operation is reported as a duplicate, even if the original operation has already consumed the
+//! funds or the proposal.
 
 use client::NettedTrade;
 use client::strategy::{JointSwaps, Request, SwapOptions, Unsettled, settle_netted};
@@ -16,7 +17,7 @@ async fn an_account_reports_a_repeated_proposal_or_acceptance() {
     assert_eq!(describe_outcome(&alice.propose(&terms, fixture.in_a_minute()).await.unwrap().0), "NoteRepeated");
     let winner = expect_committed(bob.settle(&proposal).await.unwrap());
     assert_eq!(describe_outcome(&fixture.bob.settle(&proposal).await.unwrap()), "TermsSettled");
-    // in the first round, Bob's funds and the proposal are both spent; in the second, only the proposal is
+    // Repeat the settlement twice: first while Bob has insufficient funds, and then after he has been funded again.
     for _ in 0..2 {
         let again = bob.settle(&proposal).await.unwrap();
         assert_eq!(again.rejection(), Some(&Rejection::NoteRepeated { note: 0, winner }));

@@ -1,4 +1,4 @@
-//! External signers that are slow, never respond, or sign something else.
+//! Tests with external signers that are slow, never respond, or sign a different transaction.
 
 use std::sync::Arc;
 use std::time::Duration;

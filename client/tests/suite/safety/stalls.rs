@@ -1,4 +1,4 @@
-//! Pruning and wrong clocks do not stall the settlement API.
+//! Tests that pruning and wrong clocks do not stall the settlement API.
 
 use std::time::{Duration, SystemTime};
 
@@ -13,7 +13,7 @@ async fn the_time_advances_only_if_two_nodes_report_it() -> Result<(), Error> {
         let nodes = [(); 3].map(|()| LocalLedger::new("venue"));
         nodes[..ahead].iter().for_each(|node| node.clock().advance(Duration::from_secs(600)));
         let mut latest = SystemTime::UNIX_EPOCH;
-        // each connection starts at a random node
+        // Connect many times, because each connection starts at a random node.
         for _ in 0..50 {
             let ledger = nodes.iter().fold(Ledger::builder("venue"), |builder, node| builder.local(node));
             latest = latest.max(ledger.connect().await?.now());

@@ -9,7 +9,7 @@ use ledger::Quantity;
 
 use super::fixture::{INITIAL_HOLDING, StrategyFixture};
 
-/// Pays these quantities concurrently, distributing them round-robin over five receivers.
+/// Makes one concurrent payment for each of `quantities`, distributing the payments round-robin over five receivers.
 async fn pay_round_robin(config: &str, quantities: &[i128]) -> Vec<Result<Settled, Unsettled>> {
     let fixture = StrategyFixture::open(None).await;
     fixture.client.separate_counterparties();

@@ -1,4 +1,4 @@
-//! Failures, and how each strategy handles them.
+//! Tests how each settlement strategy handles failures.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use seams::Clock;
 
 use super::fixture::{INITIAL_HOLDING, StrategyFixture, settle_all};
 
-/// All strategies that settle proposals, except `naive`, which loses races on purpose.
+/// All strategies that settle proposals, except `naive`, which deliberately does not avoid input conflicts.
 const STRATEGIES: [&str; 10] = [
     "serial",
     "batching:20",
@@ -113,7 +113,7 @@ async fn the_command_strategy_reports_shortages_and_merges_fragmented_funds() {
     fixture.ledger.clock().advance(Duration::from_secs(61));
     let settled = settle(20).await;
     assert!(settled.is_ok(), "the expired allocation is refunded: {settled:?}");
-    // more positions than a command may consume
+    // Issue more positions than one command may consume, so that the strategy must merge them first.
     let dust_asset = AssetType { issuer: fixture.bank.party(), symbol: "CRUMBS".parse().unwrap() };
     fixture
         .commit_as_bank(|transaction| {
@@ -158,7 +158,8 @@ async fn expired_proposals_fail_without_a_transaction_each() {
         fixture.ledger.clock().advance(Duration::from_secs(3_601));
         let (results, _) = settle_all(&*strategy, late).await;
         assert!(results.iter().all(Result::is_err), "{config}: {results:?}");
-        // the strategy learns the log time from the first rejections
+        // Few transactions are wasted, because the strategy learns the log time from the first rejections and then
+        // detects expired proposals itself.
         let metrics = strategy.metrics();
         assert!(metrics.wasted <= 8, "{config}: {metrics:?}");
         let (results, _) = settle_all(&*strategy, later).await;
@@ -190,7 +191,7 @@ async fn a_single_request_does_not_linger_on_a_fast_ledger() {
     }
 }
 
-/// A clock that is ten minutes behind another.
+/// A clock that is ten minutes behind the wrapped clock.
 #[derive(Debug)]
 struct LaggingClock(Arc<ManualClock>);
 
@@ -228,7 +229,7 @@ async fn a_lost_race_is_retried_with_other_positions() {
         let fixture = StrategyFixture::open(None).await;
         let strategy = fixture.strategy(config).await;
         let proposals = fixture.commit_proposals(&[5; 20]).await;
-        // a second process with the same key, which the strategy does not know about
+        // Simulate a second process with the same key, which spends a position without the strategy's knowledge.
         let other_process = Account::open(&fixture.client, fixture.hot_party.clone()).await.unwrap();
         let moved =
             other_process.transfer(fixture.hot_party.party(), fixture.stock, Quantity::new(1_000)).await.unwrap();
@@ -237,7 +238,8 @@ async fn a_lost_race_is_retried_with_other_positions() {
         assert!(results.iter().all(Result::is_ok), "{config}: {results:?}");
         let (balance, _) = fixture.balance_and_position_count(fixture.hot_party.party(), fixture.stock).await;
         assert_eq!(balance, INITIAL_HOLDING - 100, "{config}");
-        // `split` reads fresh positions and `bookkeeping` spends none, so neither can lose the race
+        // Expect an input conflict except with `split`, which rereads its positions, and `bookkeeping`, which spends no
+        // positions.
         let races = config != "split" && !config.starts_with("bookkeeping");
         assert_eq!(strategy.metrics().lost_races > 0, races, "{config}");
     }
@@ -260,7 +262,7 @@ async fn missing_funds_are_insufficient_and_claimed_funds_are_locked() {
         let options = StrategyOptions { patience: Duration::from_secs(5), ..StrategyOptions::default() };
         let strategy = fixture.strategy_with(&config.parse().unwrap(), options).await;
         let proposals = fixture.commit_proposals(&[5, INITIAL_HOLDING - 5]).await;
-        // the first request hangs, so its position stays claimed
+        // Make the first request hang, so that its input position stays reserved.
         fixture.node.plan([Mishap::Hang]);
         let mut proposals = proposals.into_iter();
         let hanging = strategy.settle(Request::Settle(proposals.next().unwrap()));
@@ -269,8 +271,8 @@ async fn missing_funds_are_insufficient_and_claimed_funds_are_locked() {
         if config == "shards:4:1" {
             assert!(matches!(second, Err(Unsettled::Shortage(Shortage::Locked { .. }))), "{second:?}");
         } else {
-            // these strategies send one transaction at a time, so the request waits in the queue rather than for free
-            // positions
+            // `serial` and `per-position:1` send one transaction at a time here, so the second request waits in the
+            // queue instead of timing out on reserved positions.
             assert!(second.is_ok(), "{config}: {second:?}");
         }
         assert!(hanging.await.is_ok(), "{config}: the request commits when it is resubmitted");
@@ -310,7 +312,7 @@ async fn a_shortage_among_several_assets_names_the_claimed_one() {
     let options = StrategyOptions { patience: Duration::from_secs(1), ..StrategyOptions::default() };
     let strategy = fixture.strategy_with(&"shards:4:1".parse().unwrap(), options).await;
     let proposal = fixture.commit_proposals(&[5]).await.remove(0);
-    // this request hangs, so its position of stock stays claimed
+    // Make the next request hang, so that its stock position stays reserved.
     fixture.node.plan([Mishap::Hang]);
     let hanging = strategy.settle(Request::Settle(proposal));
     tokio::time::sleep(Duration::from_millis(10)).await;
@@ -338,7 +340,7 @@ async fn a_request_has_insufficient_funds_if_its_burst_has_spent_them() {
     assert!(results[0].is_ok() && results[2].is_ok(), "{results:?}");
     let Err(Unsettled::Shortage(Shortage::Insufficient { free, .. })) = &results[1] else { panic!("{results:?}") };
     assert_eq!(*free, Quantity::new(INITIAL_HOLDING / 5), "the funds left by the other requests");
-    // if another request in the burst fails, the remaining funds are sufficient
+    // If the first of two concurrent requests fails, the second request can use its funds.
     let proposals = fixture.commit_proposals(&[INITIAL_HOLDING / 10, INITIAL_HOLDING / 5]).await;
     let other = Account::open(&fixture.client, fixture.counterparty.clone()).await.unwrap();
     assert!(other.withdraw(&proposals[0].allocations).await.unwrap().is_committed());
@@ -476,7 +478,8 @@ async fn queued_requests_survive_repeated_input_conflicts() {
 async fn time_in_the_queue_does_not_count_towards_the_timeout() {
     for config in ["serial", "batching:2", "per-position:2", "shards:1:2"] {
         let fixture = StrategyFixture::open(Some(CostModel::SLOW_LEDGER)).await;
-        // one transaction takes a quarter of a second, and all of them together take ten seconds or more
+        // Use a timeout that is longer than one transaction (250 ms), but much shorter than the time to drain the
+        // queue.
         let options = StrategyOptions { patience: Duration::from_secs(1), ..StrategyOptions::default() };
         let strategy = fixture.strategy_with(&config.parse().unwrap(), options).await;
         let (results, elapsed) = settle_all(&*strategy, fixture.commit_proposals(&[5; 80]).await).await;

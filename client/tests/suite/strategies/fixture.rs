@@ -15,7 +15,7 @@ use ledger::view::LiveOutput;
 use ledger::{AssetType, Leg, Party, Quantity, Terms};
 use tokio::time::Instant;
 
-/// The initial quantity of the hot party's stock, and of the counterparty's cash.
+/// The initial balance of the contended party in stock, and of its counterparty in cash.
 pub(crate) const INITIAL_HOLDING: i128 = 1_000_000_000;
 /// The maximum number of proposals that the fixture makes in one transaction.
 const PROPOSALS_PER_TRANSACTION: usize = 50;
@@ -30,7 +30,7 @@ pub(crate) struct StrategyFixture {
     pub(crate) counterparty: Key,
     pub(crate) stock: AssetType,
     pub(crate) cash: AssetType,
-    /// Allows the hot party to have a negative position of stock.
+    /// The grant that allows `hot_party` to hold a negative position of stock.
     pub(crate) grant: LiveOutput,
 }
 
@@ -39,7 +39,7 @@ fn key(seed: u8) -> Key {
 }
 
 impl StrategyFixture {
-    /// Creates a ledger on which the hot party holds one position of stock, and its counterparty holds ample cash.
+    /// Creates a ledger on which `hot_party` holds one position of stock, and `counterparty` holds ample cash.
     pub(crate) async fn open(model: Option<CostModel>) -> Self {
         let ledger = model.map_or_else(|| LocalLedger::new("floor"), |model| LocalLedger::with_costs("floor", model));
         let node = ledger.node();
@@ -58,7 +58,7 @@ impl StrategyFixture {
         Self { ledger, node, client, bank, hot_party, counterparty, stock, cash, grant }
     }
 
-    /// Commits a transaction of the bank.
+    /// Builds a transaction with `build`, signs it with the bank's key, and commits it.
     pub(crate) async fn commit_as_bank(&self, build: impl FnOnce(&mut TransactionBuilder) -> &mut TransactionBuilder) {
         let mut transaction = self.client.begin().await.unwrap();
         build(&mut transaction);
@@ -75,7 +75,7 @@ impl StrategyFixture {
         open(&self.client, self.hot_party.clone(), config, &options).await.unwrap()
     }
 
-    /// Terms in which the hot party sells this quantity of stock for one unit of cash.
+    /// Returns terms in which `hot_party` sells `quantity` units of stock for one unit of cash.
     pub(crate) fn sale(&self, quantity: i128) -> Terms {
         let (hot_party, counterparty) = (self.hot_party.party(), self.counterparty.party());
         let leg = |payer: Party, receiver: Party, asset: AssetType, units: i128| Leg {
@@ -88,7 +88,7 @@ impl StrategyFixture {
         Terms { legs, nonce: self.client.nonce() }
     }
 
-    /// Terms in which the hot party buys one unit of stock for this much cash.
+    /// Returns terms in which `hot_party` buys one unit of stock for `cash` units of cash.
     pub(crate) fn purchase(&self, cash: i128) -> Terms {
         let Terms { mut legs, nonce } = self.sale(1);
         for leg in &mut legs {
@@ -120,13 +120,13 @@ impl StrategyFixture {
         if config == "command" { self.unfunded_terms(quantities) } else { self.commit_proposals(quantities).await }
     }
 
-    /// Terms without allocations, for commands.
+    /// Returns one sale for each quantity, as a proposal without allocations for the `command` strategy to settle.
     pub(crate) fn unfunded_terms(&self, quantities: &[i128]) -> Vec<Proposal> {
         let open = |quantity: &i128| Proposal { terms: self.sale(*quantity), allocations: Vec::new() };
         quantities.iter().map(open).collect()
     }
 
-    /// The sum and the number of a party's positions, according to the ledger.
+    /// Reads the party's positions of `asset` from the ledger, and returns their sum and count.
     pub(crate) async fn balance_and_position_count(&self, party: Party, asset: AssetType) -> (i128, usize) {
         let mut after = None;
         let mut quantities = Vec::new();
@@ -156,7 +156,7 @@ async fn commit(client: &Client, key: &Key, transaction: &TransactionBuilder) ->
     created
 }
 
-/// Settles all proposals at once. Returns the results, and how long it took until the last one was known.
+/// Settles all proposals concurrently. Returns the results and the total elapsed time.
 pub(crate) async fn settle_all(
     strategy: &dyn Strategy,
     proposals: Vec<Proposal>,

@@ -1,4 +1,4 @@
-//! Swaps among strategies of one process.
+//! Tests of joint swaps, in which the strategies of all parties run in the same process.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -105,7 +105,7 @@ async fn a_failed_swap_names_its_party_and_does_not_affect_other_swaps() {
             join_all(cases.iter().map(|(terms, references, _)| swaps.settle(terms.clone(), references.clone())));
         let mut faults: Vec<_> =
             results.await.into_iter().map(|result| result.err().map(|it| (it.reason.code(), it.party))).collect();
-        // either of two equal swaps may be first
+        // Sort the results of the two identical swaps, because either swap may commit first.
         faults[2..4].sort_unstable();
         assert_eq!(faults, cases.map(|(.., expected)| expected), "{config}");
         assert_eq!(fixture.balance_changes(0).await, [-40, 4], "{config}");
@@ -173,7 +173,8 @@ async fn a_strategy_without_swap_support_is_named_in_the_error() {
     }
 }
 
-/// The clock is paused, so a request that is sent after only yielding has not waited for any timer.
+/// Checks that a single request is sent immediately, while concurrent requests are still batched. The clock is paused,
+/// so a request that waited for a timer would not be sent while the test only yields.
 #[tokio::test(start_paused = true)]
 async fn a_lone_request_does_not_wait_and_batches_still_fill() {
     for config in SWAP_STRATEGIES {
@@ -196,7 +197,7 @@ async fn a_lone_request_does_not_wait_and_batches_still_fill() {
             assert!(is_sent_at_once(before).await, "{config}: swap {round}");
             swap.await.unwrap();
             sleep(Duration::from_secs(2)).await;
-            // a burst must not make the next single request linger
+            // Send a burst of payments, to check that it does not delay the single request of the next iteration.
             assert!(join_all((0..5).map(|_| pay())).await.iter().all(Result::is_ok));
             sleep(Duration::from_secs(2)).await;
         }

@@ -64,7 +64,7 @@ async fn circular_trades_move_only_net_amounts_and_each_has_an_event() {
                 (settled.transaction, &terms.legs, references)
             );
         }
-        // a pool splits its change afterwards
+        // Wait for the position pools to finish splitting their change outputs in the background.
         sleep(Duration::from_secs(1)).await;
         assert_eq!(party_strategies.iter().map(claimed_position_count).sum::<usize>(), 0, "{config}");
     }

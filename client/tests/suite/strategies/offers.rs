@@ -1,4 +1,4 @@
-//! Swaps between two processes: offers, acceptances, and counterparties that cheat or vanish.
+//! Tests of swaps between two processes: offers, acceptances, and counterparties that cheat or stop responding.
 
 use std::time::Duration;
 
@@ -82,7 +82,7 @@ async fn an_offer_that_is_replayed_is_paid_once() {
     let fixture = SwapFixture::open(None).await;
     let bob = swapper(&fixture.strategy(1, "bookkeeping:5").await);
     let (context, terms) = (fixture.client.context().await.unwrap(), fixture.purchase(0, 1, 100, 5));
-    // under a grant, the two transactions have no input in common
+    // Fund the offer with a grant, so that the transactions of its two acceptances have no conflicting input.
     let grant =
         find_output(&fixture, 0, |contract| matches!(contract, Contract::Grant(it) if it.asset == fixture.cash)).await;
     let offer = SwapOffer::new(&context, terms.clone(), SwapShare::new(fixture.party(0), [&grant], vec![])).unwrap();
@@ -118,10 +118,12 @@ async fn an_offer_ends_when_it_is_released_or_dropped_or_expires() {
     let waiting = alice.settle(Request::pay(fixture.party(0), fixture.party(2), fixture.cash, Quantity::new(1), 1));
     waiting.await.unwrap();
     assert_eq!(open.settle(&acceptance).unwrap_err().code(), 442);
-    // by the ledger's clock, Alice could still submit
+    // Bob's funds must stay reserved, because the ledger's clock has not advanced and Alice could still submit the
+    // swap.
     sleep(Duration::from_secs(100)).await;
     assert_eq!(claimed_position_count(&bob), 1);
-    // the ledger is idle, so Bob's strategy must advance log time itself to confirm the expiry
+    // Move the ledger's clock past the swap's expiry. The ledger is idle, so Bob's strategy must advance log time
+    // itself to confirm the expiry.
     fixture.ledger.clock().advance(Duration::from_secs(20));
     assert!(is_expired(&bob_result.await));
     assert_eq!((claimed_position_count(&bob), fixture.balance_changes(1).await), (0, [0, 0]));
@@ -189,7 +191,7 @@ async fn a_tampered_acceptance_is_never_signed() {
     let terms = fixture.purchase(0, 1, 100, 5);
     let position =
         |owner: Party, asset, units| Contract::Position(Position { asset, owner, quantity: Quantity::new(units) });
-    // takes units out of one of Alice's new positions
+    // This closure subtracts `units` from Alice's output position of `asset`.
     let reduce_alice_output = |body: &mut Body, asset, units: i128| {
         let is_alice_output = |output: &&mut Contract| output.holder() == a && output.asset() == asset;
         let alice_output = movements(body).outputs.iter_mut().find(is_alice_output).unwrap();
@@ -371,7 +373,7 @@ async fn the_bytes_of_an_offer_never_change() {
         fixture.party(0).as_bytes(),
         &[1, 0, 0, 0],
         &borsh::to_vec(&(held.origin, held.contract)).unwrap(),
-        // no change positions, and one reference
+        // These bytes encode an empty list of change positions, followed by a list with the single reference `A-1`.
         b"\0\0\0\0\x01\0\0\0\x03A-1",
     ]
     .concat();

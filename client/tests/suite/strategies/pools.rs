@@ -43,11 +43,10 @@ fn random_u64s(seed: u64) -> impl Iterator<Item = u64> {
     })
 }
 
-/// Returns deterministic request sizes in classes, each class twice as large and half as frequent as the previous
-/// class.
+/// Returns deterministic request sizes with a long tail: each doubling of the size halves its frequency.
 fn long_tailed_sizes(seed: u64, count: usize, scale: i128) -> Vec<i128> {
     let size = |random: u64| {
-        // the number of leading zeros makes each class half as likely as the one before
+        // Use the number of leading zeros as the size's exponent, so that each doubling of the size is half as likely.
         let class = random.leading_zeros().min(14);
         scale * (1_i128 << class) + i128::from(random % 7)
     };
@@ -78,8 +77,8 @@ async fn a_shard_pool_maintains_its_size_and_conserves_funds() {
     assert_eq!((balance, positions), (INITIAL_HOLDING - sizes.iter().sum::<i128>(), 20));
     let metrics = strategy.metrics();
     assert_eq!((metrics.lost_races, metrics.wasted), (0, 0));
-    // payments rebalance the pool themselves, so maintenance only merges the 600 received cash positions, which no
-    // request uses
+    // Expect few maintenance transactions. Payments rebalance the stock pool themselves, so only the 600 received cash
+    // positions, which no request spends, need merging.
     assert!((4..=6).contains(&metrics.upkeep), "{metrics:?}");
     let (paid, positions) = fixture.balance_and_position_count(fixture.hot_party.party(), fixture.cash).await;
     assert_eq!(paid, 600);
@@ -143,7 +142,8 @@ async fn a_retry_after_a_lost_race_merges_no_small_positions() {
     let proposal = fixture.commit_proposals(&[7]).await.remove(0);
     let strategy = fixture.strategy("per-position:1").await;
     let (client, hot, to) = (fixture.client.clone(), fixture.hot_party.clone(), fixture.counterparty.party());
-    // a second process with the same key pays out of these positions, one after another, faster than a settlement takes
+    // Simulate a second process with the same key. It spends the small cash positions one by one, at intervals that are
+    // shorter than a settlement's latency.
     let other_process = tokio::spawn(async move {
         loop {
             let payment = Command::Transfer { asset, from, to, quantity: Quantity::new(1) };
@@ -192,7 +192,7 @@ async fn requests_of_many_assets_are_all_served() {
         let strategy = fixture.strategy(config).await;
         let expires_at = fixture.client.now().plus_millis(3_600_000);
         let pending = (0..4 * assets).map(|number| {
-            // every tenth request needs a second asset, which others are using
+            // Make every tenth request also pay a second asset, so that it competes with the requests for that asset.
             let mut terms = fixture.sale(7);
             let set_leg = |terms: &mut ledger::Terms, leg: usize, number: usize| {
                 terms.legs[leg] = ledger::Leg {
@@ -367,7 +367,8 @@ async fn requests_for_one_and_for_two_assets_do_not_starve_each_other() {
     }
 }
 
-/// Returns the fraction of the requests settled between two metric snapshots that used the pool's remainder position.
+/// Returns the fraction of requests, settled between two metric snapshots, that spent the pool's remainder (the large
+/// position that holds the funds not split into shards).
 fn remainder_share(before: &Metrics, after: &Metrics) -> f64 {
     let part = |after: u64, before: u64| f64::from(u32::try_from(after - before).unwrap());
     part(after.on_remainder, before.on_remainder) / part(after.settled, before.settled)
@@ -380,7 +381,7 @@ async fn a_p99_pool_rarely_uses_its_remainder_after_sizes_shift() {
     let strategy = fixture.strategy("p99:60:1").await;
     let interval = Duration::from_millis(12);
     for scale in [10, 200, 10] {
-        // warm up, because old request sizes leave the estimate after about 2,000 requests
+        // Warm up first, because the strategy's size estimate is based on about the last 2,000 requests.
         let settling = settle_at_interval(&fixture, &*strategy, &long_tailed_sizes(2, 2_400, scale), interval).await;
         assert!(settling.iter().all(Result::is_ok));
         let before = strategy.metrics();
@@ -426,7 +427,8 @@ async fn bookkeeping_nets_negative_positions_in_the_background_and_loses_no_race
     assert!(positions < 100, "{positions} positions are left");
     let metrics = strategy.metrics();
     assert_eq!((metrics.lost_races, metrics.wasted), (0, 0));
-    // about a thousand positions of each of two assets, of which at least a hundred are merged at once
+    // Expect at most 20 merge transactions, because each of the two assets has about 1,000 positions and each merge
+    // combines at least 100.
     assert!((2..=20).contains(&metrics.upkeep), "{metrics:?}");
 }
 
@@ -434,7 +436,7 @@ async fn bookkeeping_nets_negative_positions_in_the_background_and_loses_no_race
 async fn without_a_grant_there_is_no_bookkeeping() {
     let fixture = StrategyFixture::open(None).await;
     let strategy = fixture.strategy("bookkeeping:1").await;
-    // there is no grant for cash
+    // Propose to pay cash, for which the party has no grant.
     let expires_at = fixture.client.now().plus_millis(60_000);
     let proposed = strategy.settle(Request::Propose { terms: fixture.purchase(1), expires_at }).await;
     assert!(matches!(proposed, Err(Unsettled::Unsupported(_))), "{proposed:?}");
@@ -481,7 +483,7 @@ async fn positions_beyond_the_input_limit_are_merged_first() {
         fixture
             .commit_as_bank(|issue| (0..1_500).fold(issue, |issue, _| issue.issue(cash, owner, Quantity::new(1))))
             .await;
-        // here, the hot party pays cash, of which it has only tiny positions
+        // Pay cash in this test, because the party holds its cash only in positions of one unit.
         let strategy = fixture.strategy(config).await;
         let terms = fixture.purchase(1_400);
         let expires_at = fixture.client.now().plus_millis(60_000);
@@ -494,8 +496,8 @@ async fn positions_beyond_the_input_limit_are_merged_first() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
 
-    /// For any pool configuration, request sizes and arrival rate, every request settles, no funds are lost or stay
-    /// claimed, and no transaction is wasted.
+    /// Checks that, for any pool configuration, request sizes and arrival rate, every request settles, no funds are
+    /// lost or stay reserved, and no transaction is wasted.
     #[test]
     fn any_pool_settles_everything_exactly_once(
         seed in any::<u64>(), target in 1_usize..40, batch in 1_usize..12, interval in 0_u64..40, sized in any::<bool>(),
@@ -513,7 +515,7 @@ proptest! {
             let sizes = long_tailed_sizes(seed, 150, 1_000);
             let results = settle_at_interval(&fixture, &*strategy, &sizes, Duration::from_millis(interval)).await;
             assert!(results.iter().all(Result::is_ok), "{:?}", results.iter().find(|outcome| outcome.is_err()));
-            // a pool is rebalanced one quarter at a time, so this takes a while
+            // Wait for background rebalancing, which is slow because it handles only a quarter of the pool at a time.
             sleep(Duration::from_secs(20)).await;
             let total = INITIAL_HOLDING - sizes.iter().sum::<i128>();
             assert_eq!(fixture.balance_and_position_count(fixture.hot_party.party(), fixture.stock).await.0, total);

@@ -1,4 +1,4 @@
-//! On a ledger with the slow-ledger cost model, the strategies reach the rates and latencies that the model predicts.
+//! Tests that the strategies reach the throughput and latency that the `SLOW_LEDGER` cost model predicts.
 
 use std::time::Duration;
 
@@ -86,8 +86,8 @@ async fn split_plan_durations_match_the_cost_model() {
     let gather = Duration::from_millis(5);
     let tree = SplitPlan { fan_outs: vec![10, 10, 10], batch: 1 };
     let single_batch = SplitPlan { fan_outs: Vec::new(), batch: 1_000 };
-    // with `None`, the planner chooses a single split into 250 positions, followed by 250 transactions of four
-    // settlements each
+    // When `plan` is `None`, the planner chooses a single split into 250 positions, followed by 250 transactions of
+    // four settlements each.
     for (plan, count, expected) in [(Some(tree), 1_000, 1.79), (None, 1_000, 0.54), (Some(single_batch), 200, 2.25)] {
         let fixture = StrategyFixture::open(Some(SLOW_LEDGER)).await;
         let config = StrategyConfig::Split { plan: plan.clone(), gather };

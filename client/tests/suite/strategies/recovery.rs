@@ -19,7 +19,7 @@ fn options_with_outbox(directory: &Path) -> StrategyOptions {
     StrategyOptions { outbox: Some(Outbox::open(directory).unwrap()), ..StrategyOptions::default() }
 }
 
-/// The outbox's files.
+/// Returns the paths of the transaction files in the outbox `directory`.
 fn outbox_files(directory: &Path) -> Vec<PathBuf> {
     let files = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     files.filter(|path| path.extension().is_some_and(|extension| extension == "transactions")).collect()
@@ -108,10 +108,11 @@ async fn a_transaction_stays_in_the_outbox_until_a_recovery_reports_its_outcome(
     let disconnected = fixture.ledger.client_builder().node(node).connect().unwrap();
     let result = outbox.recover(&disconnected).await.unwrap();
     assert!(matches!(result[0].1, Outcome::Unknown { .. }), "{result:?}");
-    // opening a strategy finds out the outcome, but does not report it to the application
+    // Open a strategy, which resolves the stored transaction's outcome but does not report it to the application.
     let options = StrategyOptions { outbox: Some(outbox.clone()), ..StrategyOptions::default() };
     fixture.strategy_with(&"serial".parse().unwrap(), options).await;
-    // recovery skips this process's own open transactions, which could otherwise be sent after being reported as failed
+    // Store a new transaction, which recovery must skip because it belongs to this process. Otherwise it could be sent
+    // after recovery had reported it as failed.
     let mut issue = fixture.client.begin().await.unwrap();
     issue.issue(fixture.cash, fixture.hot_party.party(), Quantity::new(2));
     outbox.keep(&issue.prepare().unwrap().sign(&fixture.bank).unwrap().finish().unwrap()).await.unwrap();
@@ -151,7 +152,7 @@ async fn a_panic_keeps_the_transaction_in_the_outbox_and_releases_the_lock() {
     });
     assert!(panicked.await.is_err());
     drop(strategy);
-    // give the strategy's tasks time to end
+    // Give the strategy's background tasks time to exit.
     sleep(Duration::from_secs(60)).await;
     let next = Outbox::open(directory.path()).unwrap();
     assert_eq!(next.kept().unwrap().len(), 2);
@@ -346,7 +347,7 @@ async fn a_committed_transaction_stays_in_the_outbox_until_its_result_is_receive
         // let the outbox finish its writes: simulated time advances only when no thread is busy
         sleep(Duration::from_millis(1)).await;
         assert_eq!(outbox_files(directory.path()), Vec::<PathBuf>::new(), "{config}");
-        // now the future is dropped before its result arrives
+        // Drop the settlement future before its result arrives, so that the transaction must stay in the outbox.
         drop(strategy.settle(Request::Settle(offers.next().unwrap())));
         sleep(Duration::from_secs(5)).await;
         assert_eq!(

@@ -1,4 +1,4 @@
-//! Strategies whose parties rotate their keys through another client.
+//! Tests of strategies whose parties rotate their keys through another client.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,8 @@ use crate::support::{describe_outcome, key};
 
 const LONGER_THAN_VALIDITY: Duration = Duration::from_secs(200);
 
-/// Opens a strategy for party 0 whose signer holds keys 1, 11 and 12, so that it can follow key rotations.
+/// Opens a strategy for the first party. Its signer holds the keys with seeds 1, 11 and 12, so it can still sign after
+/// a rotation to any of them.
 async fn open_rotating_strategy(fixture: &SwapFixture, config: &str) -> Arc<dyn Strategy> {
     // The signer has a separate client, so it does not share the strategy's cache.
     let owner =

@@ -1,4 +1,4 @@
-//! Strategies in several processes that spend one party's funds.
+//! Tests in which strategies in several processes spend the same party's funds.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use super::fixture::StrategyFixture;
 use crate::endpoints::host::FreezableNode;
 
-/// A linear congruential generator.
+/// A deterministic entropy source, implemented as a linear congruential generator.
 #[derive(Debug)]
 struct SeededEntropy(AtomicU64);
 

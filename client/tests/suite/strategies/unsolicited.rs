@@ -18,7 +18,7 @@ const SPENDING_STRATEGIES: [&str; 8] =
 const TENTH_OF_MAX: i128 = i128::MAX / 10;
 
 impl StrategyFixture {
-    /// Issues `count` positions of `units` each to the hot party.
+    /// Issues `count` positions of `units` each to the fixture's `hot_party`.
     pub(crate) async fn issue_positions(&self, asset: AssetType, count: usize, units: i128) {
         let positions_per_transaction = usize::try_from((i128::MAX / units).min(1_500)).unwrap();
         for chunk in vec![Quantity::new(units); count].chunks(positions_per_transaction) {
@@ -36,8 +36,8 @@ impl StrategyFixture {
         AssetType { issuer: self.bank.party(), symbol: format!("A{number}").parse().unwrap() }
     }
 
-    /// Opens a strategy for the hot party. The `command` strategy needs a co-signer, which adds no signature to a
-    /// payment.
+    /// Opens a strategy for `hot_party`. The `command` strategy requires a co-signer, so the party's own key is passed,
+    /// which adds no extra signature to a payment.
     async fn open_paying_strategy(&self, config: &str) -> std::sync::Arc<dyn Strategy> {
         let options = client::strategy::StrategyOptions {
             co_signer: Some(std::sync::Arc::new(client::strategy::SignsAll(self.hot_party.clone()))),
@@ -153,7 +153,8 @@ async fn expired_proposals_are_reclaimed_whatever_their_total() {
 
 #[tokio::test(start_paused = true)]
 async fn an_account_merges_until_its_transaction_fits() {
-    // in the first case, the positions alone would fit, but the proposal's allocation is an input too
+    // In the first case, the 1,024 positions alone are within the input limit, but the proposal's allocation adds one
+    // more input.
     for (count, units, price) in [(1_024, 1, 1_024), (2_200, 1, 2_200), (2, 6 * TENTH_OF_MAX, 7 * TENTH_OF_MAX)] {
         let fixture = StrategyFixture::open(None).await;
         fixture.issue_positions(fixture.cash, count, units).await;

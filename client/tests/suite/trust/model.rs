@@ -19,11 +19,11 @@ enum Step {
     ReplaceGovernors,
     VoidChanges,
     BackUp,
-    /// Restores the backup with the given index. If the flag is set, the governors in office before the restore sign
-    /// too.
+    /// Restores the backup with the given index. If the flag is set, the current governors sign the restore in addition
+    /// to the backup's governors.
     Restore(usize, bool),
     Update,
-    /// Updates from a Byzantine node, first alone and then together with an honest node.
+    /// Updates the client's trusted keys from a Byzantine node, first alone and then together with an honest node.
     Forgery(Forgery, usize),
 }
 
@@ -36,7 +36,7 @@ enum Forgery {
     SignedByUnknownKeys,
     SignedByOne,
     NoGovernors,
-    /// The node returns the change list of an earlier time or an earlier incarnation.
+    /// The Byzantine node returns an outdated list of governance changes, taken from a backup.
     OldChanges,
 }
 
@@ -66,7 +66,8 @@ enum UpdateResult {
     Conflict,
 }
 
-/// Predicts the result of an update from an honest node, for a client whose last update saw `last_seen`.
+/// Predicts the result of updating from an honest node. The first argument is the ledger as of the client's previous
+/// update.
 fn expected_result(last_seen: &ScriptedLedger, ledger: &ScriptedLedger) -> UpdateResult {
     let common = last_seen.changes.iter().zip(&ledger.changes).take_while(|(one, other)| one == other).count();
     let governors = &last_seen.settings.governors;
@@ -84,7 +85,8 @@ fn expected_result(last_seen: &ScriptedLedger, ledger: &ScriptedLedger) -> Updat
     match recent.filter_map(|it| Some(it.change.restored?.head.batch)).min() {
         _ if ledger.heads.contains(last_seen.head()) => UpdateResult::Continues,
         Some(restored_batch) if restored_batch < known.batch => UpdateResult::Restored(restored_batch),
-        // An approved restore to another branch loses nothing if that branch has every transaction that the member saw.
+        // An approved restore to another branch of the history loses nothing if that branch contains every transaction
+        // that the client has seen.
         Some(_) if has_known_log && ledger.head().head.epoch >= known.epoch => UpdateResult::Continues,
         Some(_) | None => UpdateResult::Conflict,
     }
@@ -148,7 +150,8 @@ impl ModelRun {
         let newer = Head { batch: ledger.head().head.batch + 1, ..ledger.head().head };
         for signed in &ledger.heads {
             assert!(is_trusted_head(&newcomer, signed), "{:?}", signed.head);
-            // a head that one restore lost and another brought back may need a new receipt
+            // Allow a head to be untrusted if one restore discarded it and a later restore brought it back. The client
+            // may then need a new receipt.
             let was_lost = trust.past_conflicts().iter().any(|past| past.known.head == signed.head);
             assert!(
                 is_trusted_head(trust, signed) || was_lost || trust.past_conflicts().len() > 1,
@@ -170,7 +173,8 @@ impl ModelRun {
     async fn update_from_byzantine_node(&mut self, forgery: Forgery, index: usize) {
         let Some(byzantine_node) = self.byzantine_node(forgery, index) else { return };
         let real_keys = LedgerKeys::of(&self.ledger.settings);
-        // The update can succeed, because it does not read again the changes that it has already applied.
+        // An update from the Byzantine node can succeed, because the client does not reread the changes that it has
+        // already applied.
         let mut misled = self.trust.clone();
         if misled.update(&byzantine_node.client(), Acceptance::default()).await.is_ok() {
             assert_eq!((misled.keys(), misled.changes()), (&real_keys, self.ledger.changes.len()), "{forgery:?}");

@@ -28,7 +28,8 @@ pub(super) struct ScriptedLedger {
     /// The head of every batch, signed by the nodes that were running at the time.
     pub(super) heads: Vec<SignedHead>,
     pub(super) leaves: Vec<Hash>,
-    /// Consistency proofs from log sizes below this value are refused as pruned.
+    /// The smallest log size from which a consistency proof is available. Requests for smaller sizes are refused as
+    /// pruned.
     pub(super) pruned_before: u64,
     /// The keys of the voters that are running and sign new heads.
     pub(super) running_nodes: Vec<Party>,
@@ -141,7 +142,7 @@ impl ScriptedLedger {
         governors.keys.iter().take(governors.required.into()).for_each(|it| signed.sign(&key(self.key_seeds[it])));
     }
 
-    /// Applies a signed change. Any nodes that it admits still have to [join](Self::join).
+    /// Applies a signed governance change. The nodes that the change adds are started separately.
     pub(super) fn submit(&mut self, signed: SignedChange) {
         self.settings = signed.change.after.clone();
         self.changes.push(signed);

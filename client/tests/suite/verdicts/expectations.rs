@@ -92,7 +92,7 @@ fn a_payment_under_the_same_reference_does_not_settle_a_proposal() {
 #[test]
 fn the_author_of_a_file_cannot_rescale_an_amount() {
     let usd = asset("USD", BANK);
-    // A payment of 10.00 USD, which the file's author tries to present as 1000 USD.
+    // Build the proof of a payment of 10.00 USD, which the file's author then tries to present as 1000 USD.
     let mut paid = proof_file(payment_id(ALICE, "P-1"), &[transfer(ALICE, "P-1", usd, 1_000)]);
     assert_expectation(&paid, &expect_cash_leg(major_units("10.00")), "");
     for (descriptions, reason) in [

@@ -154,8 +154,8 @@ pub(super) fn proof_file(subject: Hash, bodies: &[Body]) -> ProofFile {
     ProofFile::new(subject, SyntheticLog::from_bodies(bodies).proofs(), descriptions())
 }
 
-/// The log position of the first supplied transaction. The rest follow at every second position, and each batch holds
-/// one transaction.
+/// The log position of the first transaction passed to `SyntheticLog::from_bodies`. Later transactions take every
+/// second position, and each batch contains one transaction.
 pub(super) const FIRST_POSITION: usize = 3;
 const LOG_SIZE: usize = 11;
 

@@ -1,4 +1,4 @@
-//! Proof vectors for a payer with a 2-of-3 policy that has keys of both algorithms.
+//! Proof test vectors for a payer whose 2-of-3 signing policy has both Ed25519 and P-256 keys.
 
 use client::InvalidProof;
 use client::verdict::{KeySource, ProofFile};

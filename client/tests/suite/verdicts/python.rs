@@ -91,7 +91,7 @@ fn compare_vectors(verifiers: &mut Verifiers) {
         let name = entry["file"].as_str().unwrap();
         assert_eq!(verifiers.compare(name, &read_vector(name)).as_deref(), entry["verdict"].as_str(), "{name}");
     }
-    // JSON values that a single-byte mutation cannot produce.
+    // Also compare the verifiers on invalid JSON values that a single-byte mutation cannot produce.
     let paid = String::from_utf8(read_vector("paid.proof")).unwrap();
     for (old, new) in [("\"version\": 2", "\"version\": 2.0"), ("\"seriatim verify proof\"", "null")] {
         assert_eq!(verifiers.compare(new, paid.replace(old, new).as_bytes()), None);
@@ -162,8 +162,8 @@ fn mutate_each_encoded_byte(verifiers: &mut Verifiers, name: &str, file: &[u8]) 
     }
 }
 
-/// Mutates heads, descriptions and attestations and signs them again, as Byzantine nodes and provers could. An invalid
-/// signature would otherwise mask the checks that follow it.
+/// Mutates heads, asset descriptions and attestations and signs them again, as Byzantine nodes and provers could. An
+/// invalid signature would otherwise mask the checks that follow it.
 fn mutate_signed_statements(verifiers: &mut Verifiers) {
     let text = String::from_utf8(read_vector("paid-refuted-by-a-stranger.proof")).unwrap();
     let file = ProofFile::read(text.as_bytes()).unwrap();
@@ -288,7 +288,7 @@ async fn fresh_proofs() -> (TrustedKeys, Vec<(&'static str, String)>) {
     (trusted, files.map(|(verdict, file)| (verdict, file.unwrap().unwrap().to_json())).into())
 }
 
-/// The proof of an issuance by a P-256 key, collected after that key was replaced.
+/// Signs an issuance with a P-256 key, replaces that key, and then fetches the proof of the issuance.
 async fn proof_signed_by_retired_key(client: &Client) -> Result<Option<ProofFile>, Problem> {
     let (issuer, reference) = (party(41), "I-1".parse::<SettlementReference>().unwrap());
     let keys: [Arc<dyn KeySigner>; 3] = [
@@ -356,10 +356,11 @@ struct Verifiers {
     python: Child,
     responses: BufReader<ChildStdout>,
     trusted: TrustedKeys,
-    /// Whether Python may accept files that break rules which the specification lets a verifier leave to the
-    /// validators.
+    /// Whether the Python verifier may skip the transaction rules that the specification makes optional for verifiers,
+    /// and so accept a file that Rust refuses.
     may_break_other_rules: bool,
-    /// The [`PYTHON_CHECKS`] that no file has yet shown to be necessary.
+    /// The [`PYTHON_CHECKS`] that have not been exercised yet. A check is exercised once skipping it makes the Python
+    /// verifier accept an invalid file.
     unexercised_checks: BTreeSet<&'static str>,
     compared_files: usize,
     accepted_files: usize,

@@ -93,8 +93,8 @@ fn valid_vectors() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     let utf16 = payment_proof().to_json().replace('\n', "\r\n");
     let utf16 = [0xFEFF].into_iter().chain(utf16.encode_utf16()).flat_map(u16::to_le_bytes).collect();
     let lines: Vec<String> = bytes_of(&payment_proof()).chunks(30).map(hex::encode_upper).collect();
-    // Builds a transaction in which Mallory either claims Bob's change as her payment, or she and Bob really pay each
-    // other.
+    // This closure builds the proof of a transaction between Bob and Mallory. Depending on the arguments, they really
+    // pay each other, or Mallory falsely labels Bob's change as her payment.
     let two_party_proof = |spent_by_mallory: i128, notes| {
         let inputs = vec![input(position(BOB, usd, 1_000), 0), input(position(MALLORY, usd, spent_by_mallory), 1)];
         let outputs = vec![position(BOB, usd, 990), position(MALLORY, usd, 10 + spent_by_mallory)];

@@ -1,6 +1,8 @@
-//! The interface between nodes as of release 0.3.0, which applications do not need.
+//! The node-to-node transport interface of release 0.3.0, retained for backward compatibility. Applications do not need
+//! it.
 //!
-//! [`Method`] and the traits that use it are frozen copies, so that the nodes' own list of methods can grow.
+//! [`Method`] and the traits that use it are frozen copies of internal types, so that new node-to-node methods do not
+//! change the SDK's API.
 #![expect(deprecated, reason = "the deprecated items refer to each other")]
 
 use std::fmt::Debug;
@@ -10,7 +12,7 @@ use bytes::Bytes;
 use seams::BoxFuture;
 pub use seams::transport::{Address, CallError, Duplex, Wire, duplex};
 
-/// A request between nodes and validators.
+/// The RPC methods that nodes and validators call on each other.
 #[deprecated(
     since = "0.4.0",
     note = "the SDK does not use this interface: implement `LedgerApi` for a custom connection"
@@ -30,7 +32,7 @@ pub enum Method {
     ReadIndex = 5,
     /// Forwards a bundle to the leader.
     Forward = 16,
-    /// Compares heads.
+    /// Exchanges ledger heads, so that nodes can compare their state.
     ExchangeHead = 17,
     /// Requests a node's status.
     Status = 18,
@@ -41,7 +43,7 @@ pub enum Method {
 }
 
 impl Method {
-    /// All methods.
+    /// A list of every RPC method.
     pub const ALL: &[Method] = &[
         Self::RaftAppend,
         Self::RaftVote,
@@ -55,14 +57,14 @@ impl Method {
         Self::AnnounceValidator,
     ];
 
-    /// The number on the wire.
+    /// Returns the number that identifies this method in the wire protocol.
     #[must_use]
     #[expect(clippy::as_conversions, reason = "the enum is represented as u8")]
     pub const fn number(self) -> u8 {
         self as u8
     }
 
-    /// The method with this number on the wire.
+    /// Returns the RPC method that `number` identifies in the wire protocol, or `None` if the number is unknown.
     #[must_use]
     pub const fn from_number(number: u8) -> Option<Self> {
         let mut remaining = Self::ALL;

@@ -1,4 +1,5 @@
-//! Checks observed heads against the nodes, to distinguish pruning from a restore and from a faulty node.
+//! Verifies the ledger heads that the client has observed against the nodes' logs. Determines whether a missing head
+//! was pruned, lost in a restore from backup, or reported by a faulty node.
 
 use std::time::Duration;
 
@@ -17,10 +18,12 @@ use crate::connection::api::LedgerApi;
 use crate::connection::client::Client;
 use crate::connection::client::reads::decode_consistency_proof;
 
-/// How long heads from the source of a false head are ignored. Submissions to that node cost a second request meanwhile.
+/// How long the client ignores a node's heads after that node reported a head that the ledger does not contain. During
+/// this time, each submission to that node needs an extra request to fetch a head.
 const DISTRUST_DURATION: Duration = Duration::from_secs(600);
 
-/// A snapshot of the [`HeadState`] fields that a node's log is compared with, taken before the node is queried.
+/// The history that the client expects to find in a node's log. It is copied from [`HeadState`] before the node is
+/// queried.
 struct ExpectedHistory {
     acknowledged_size: Sequence,
     confirmed_head: Option<SeenHead>,
@@ -31,7 +34,7 @@ struct ExpectedHistory {
 
 /// How a node's log compares with the client's observations.
 enum Comparison {
-    /// The node's log contains every observed head and outcome, or has pruned it.
+    /// Every head and outcome that the client observed is either in the node's log or in its pruned history.
     Consistent,
     /// The log is missing a head or an outcome that only one node reported. `source` is that node, if it is known.
     MissingReported { size: Sequence, source: Option<usize> },
@@ -45,7 +48,8 @@ struct NodeLog {
 }
 
 impl Client {
-    /// Replaces the latest head by a current one, unless the ledger has lost a confirmed head.
+    /// Checks the client's observed heads against the nodes' logs, and fails if a head is missing. Also updates the
+    /// latest observed head, unless the ledger has lost a head that it had accepted in a committed transaction.
     pub(super) async fn check_heads(&self, heads: &ObservedHeads, deadline: Instant) -> Result<(), Problem> {
         let expected = {
             let state = heads.lock();
@@ -65,7 +69,8 @@ impl Client {
                 state.accept(&expected, latest);
                 return Ok(());
             }
-            // The state is unchanged, so the next transaction repeats the check. One node's false denial is therefore not permanent.
+            // Leave the state unchanged, so that the next transaction repeats the check. A faulty node that wrongly
+            // reports the head as missing then cannot block the client permanently.
             Comparison::MissingConfirmed { size } => format!(
                 "the ledger no longer contains the head of size {size} that it accepted from this client, so it was restored \
                  from a backup or rolled back. Acknowledged transactions may have been lost: compare your records with the \
@@ -96,7 +101,8 @@ impl Client {
             if let Some(log) = self.credible_log(expected, deadline.min(Instant::now() + self.silence_max())).await {
                 return Ok(log);
             }
-            // An ordinary read waits for the cluster, and reports a new incarnation or unreachable nodes.
+            // No node responded, so make an ordinary read. The read waits for the cluster, and fails if the incarnation
+            // has changed or the nodes are unreachable.
             self.head(Consistency::Linearizable).await?;
             sleep(self.jittered_pause(rounds)).await;
             rounds += 1;
@@ -107,8 +113,9 @@ impl Client {
         ))
     }
 
-    /// Queries every endpoint once. One consistent log suffices, so a lagging or faulty node cannot cause an error while a healthy
-    /// one responds. The source of a rejected head counts only if no other node responds.
+    /// Compares each node's log with the `expected` history, and returns the best result, so that a lagging or faulty
+    /// node cannot cause an error while a healthy node responds. A node that supplied a rejected head is used only if
+    /// no other node responds.
     async fn credible_log(&self, expected: &ExpectedHistory, end: Instant) -> Option<NodeLog> {
         let query = |position| timeout_at(end, self.query_node_log(position, expected, end));
         let mut queries: FuturesUnordered<_> = (0..self.shared.endpoints.len()).map(query).collect();
@@ -164,7 +171,8 @@ impl ExpectedHistory {
 }
 
 impl HeadState {
-    /// Ends a successful check. A rejection that arrived during the check needs a check of its own.
+    /// Records a successful head check: clears the heads that were checked, and updates the latest head. A head that
+    /// the ledger rejected during the check still needs its own check.
     fn accept(&mut self, checked: &ExpectedHistory, current: Observation) {
         if let Some(rejected_head) = checked.rejected_head {
             self.rejected_head = None;
@@ -176,7 +184,7 @@ impl HeadState {
         self.latest = self.latest.filter(|latest| latest.head.size > current.head.size).or(Some(current));
     }
 
-    /// Discards everything that a faulty node may have reported.
+    /// Resets the observed history to `current`, discarding all heads that a faulty node may have reported.
     fn restart_from(&mut self, current: Observation, faulty: Option<usize>) {
         (self.latest, self.acknowledged_size) = (Some(current), current.head.size);
         (self.rejected_head, self.unchecked_head) = (None, None);
@@ -185,7 +193,8 @@ impl HeadState {
     }
 }
 
-/// Whether the log that ends at `current` neither contains `earlier` nor has pruned it. Returns `None` if the node fails to respond.
+/// Returns whether the head `earlier` is missing from the node's log, which ends at `current`. A pruned head is not
+/// considered missing. Returns `None` if the node fails to respond.
 async fn is_head_missing(node: &dyn LedgerApi, current: SeenHead, earlier: SeenHead) -> Option<bool> {
     let (old_size, new_size) = (earlier.size.get(), current.size.get());
     if old_size >= new_size {

@@ -1,10 +1,12 @@
-//! Hides the balance from counterparties, who can read the inputs and the change of every transaction that they are in.
+//! Hides the payer's balance by paying from positions of exactly the amount due. Counterparties can read the inputs and
+//! the change of every transaction that involves them.
 //!
 //! ```text
 //! shard ─► a split that only the payer can read ─► one position for each coming transaction ─► payments without change
 //! ```
-//! The prepared positions are not assigned to particular requests. A request takes any position of the right size, and
-//! an unused position is an ordinary position. A funds reservation can ask for an exact position on any ledger.
+//! The exact-amount positions are not assigned to particular requests. A request takes any position of the right size,
+//! and unused positions can be spent normally. A swap's funds reservation can request an exact-amount position on any
+//! ledger.
 
 use ledger::{AssetType, Quantity};
 
@@ -17,10 +19,11 @@ use super::queues::LOOKAHEAD_REQUESTS_MAX;
 use super::{Engine, QueueId};
 use crate::connection::holdings::skip_overflowing;
 
-/// The limit on the payments that one split prepares positions for, and on the shards that it creates from the change.
+/// The maximum number of exact-amount positions that one split transaction creates for upcoming payments. The same
+/// limit applies to the number of positions into which it divides the change.
 const SPLIT_OUTPUTS_MAX: usize = 128;
-/// The number of free positions above which a split also merges the smallest positions. It exceeds the number that two
-/// queues can have prepared.
+/// The number of free positions above which a split transaction also merges the smallest positions. It is high enough
+/// that the exact-amount positions prepared for upcoming payments do not trigger a merge by themselves.
 const MERGE_THRESHOLD: usize = 3 * SPLIT_OUTPUTS_MAX;
 
 impl Engine {
@@ -28,7 +31,7 @@ impl Engine {
         matches!(self.selector, Selector::Shards { .. }) && self.sender.client.conceals_balances()
     }
 
-    /// Whether the first request of a queue must be paid without change.
+    /// Returns whether a queue's first request must be paid from a position of the exact amount, with no change output.
     pub(super) fn pays_without_change(&self, id: QueueId) -> bool {
         let reservation = self.queues.get(&id).and_then(|queue| queue.waiting.front()?.reservation_request());
         self.conceals_balance()
@@ -36,15 +39,16 @@ impl Engine {
                 && reservation.is_some_and(|(reservation, _)| reservation.claim != ClaimMode::Any))
     }
 
-    /// Whether requests may be waiting for small positions of this asset, which must then not be merged.
+    /// Returns whether a queued request may be waiting for an exact-amount position of this asset. If so, the asset's
+    /// small positions must not be merged.
     pub(super) fn awaits_split_outputs(&self, asset: &AssetType) -> bool {
         self.queues.keys().any(|id| {
             self.pays_without_change(*id) && self.first_request_needs(*id).iter().any(|(needed, _)| needed == asset)
         })
     }
 
-    /// Splits off a position of amount `first` for the first `items` requests of a queue, and positions for as many
-    /// later requests as the funds cover.
+    /// Sends a split transaction that creates an exact-amount position for the queue's next batch of requests, and for
+    /// as many later batches as the funds cover.
     pub(super) fn launch_split(&mut self, id: QueueId, asset: AssetType, first: Quantity, items: usize) {
         let Selector::Shards { target } = self.selector else { return };
         if self.maintenance.contains_key(&asset) {
@@ -78,7 +82,8 @@ impl Engine {
             rest = difference(rest, amount);
             split_outputs.push((asset, amount));
         }
-        // create several large positions, so that processes that share the key rarely select the same one
+        // Split the change into several large positions, so that processes that share the key rarely select the same
+        // position.
         let others = funds.free(&asset).rev().filter(|it| !claim.contains(it)).take(target);
         let large = others.filter(|it| quantity_of(it).minor_units() > rest.minor_units() / 8).count();
         split_outputs.extend(split_evenly(asset, rest, (target - large).min(SPLIT_OUTPUTS_MAX)));
@@ -86,7 +91,8 @@ impl Engine {
         self.launch_maintenance(Selection { claim, split_outputs, ..Selection::default() }, None);
     }
 
-    /// Retries a failed split soon. If it cannot succeed, the requests that wait for it fail with its cause.
+    /// Handles a failed split transaction by scheduling a read of the holdings, after which the split is retried. If
+    /// the error is permanent, fails the requests that are waiting for the split.
     pub(super) fn handle_split_failure(&mut self, asset: AssetType, result: &AttemptResult) {
         self.refresh_soon();
         if let AttemptResult::Failed(fault) = result
@@ -101,7 +107,8 @@ impl Engine {
         }
     }
 
-    /// Predicts what each transaction after the next one will pay. A wrong prediction only costs another split.
+    /// Predicts the amounts that the queue's later transactions will pay, excluding its next transaction. A wrong
+    /// prediction only costs an extra split transaction.
     fn predict_later_payments(&self, id: QueueId, asset: AssetType, items: usize) -> Vec<Quantity> {
         let waiting = self.queues.get(&id).into_iter().flat_map(|queue| &queue.waiting).take(LOOKAHEAD_REQUESTS_MAX);
         let amount_of = |needs: &[(AssetType, Quantity)]| match needs {

@@ -17,10 +17,11 @@ use super::super::selection::{Selection, Selector};
 use super::{Engine, HoldingsTask, MergePolicy, QueueId, RefreshMode, TransactionPurpose};
 use crate::connection::holdings::skip_overflowing;
 
-/// The number of other processes for which a full pool of parked positions is left unmerged.
+/// The maximum number of other processes that are assumed to share the party's key. For each of them, the strategy
+/// leaves as many positions unmerged as it does for itself.
 const OTHER_PROCESS_POOLS_MAX: usize = 8;
-/// The number of parked positions, beyond the allowance for other processes' pools, at which merging starts. It exceeds
-/// the number of positions that a process prepares to conceal its balance.
+/// The number of surplus positions, left for other processes with the same key, that triggers a merge. It exceeds the
+/// number of exact-amount positions that a process creates to conceal its balance.
 const PARKED_SURPLUS_MAX: usize = 512;
 
 impl Engine {
@@ -28,7 +29,8 @@ impl Engine {
     /// waiting for it, if any.
     pub(super) fn launch_maintenance(&mut self, selection: Selection, needed_by: Option<QueueId>) {
         let Some(asset) = selection.claim.first().map(|output| output.contract.asset()) else { return };
-        // a single position needs no merging, and failed maintenance would fail again before the next refresh
+        // Skip the transaction if it has nothing to merge or split, or if the asset's last maintenance failed. A retry
+        // would fail again until the holdings are reread.
         if (selection.claim.len() > 1 || !selection.split_outputs.is_empty())
             && !self.maintenance_suspended.contains(&asset)
             && let Entry::Vacant(entry) = self.maintenance.entry(asset)
@@ -38,7 +40,7 @@ impl Engine {
         }
     }
 
-    /// Handles the result of a maintenance transaction. If a request was waiting for it, restarts the request's
+    /// Handles the result of a merge or split transaction. If a request was waiting for it, restarts the request's
     /// timeout, schedules a retry, or fails the request with the cause.
     pub(super) fn finish_maintenance(&mut self, asset: AssetType, result: &AttemptResult) {
         let needs_asset = |id: &QueueId| self.first_request_needs(*id).iter().any(|(needed, _)| *needed == asset);
@@ -67,8 +69,8 @@ impl Engine {
         self.next_refresh_at = self.next_refresh_at.min(Instant::now() + self.sender.client.jittered_pause(1));
     }
 
-    /// Marks an asset's positions as possibly out of date, so that no request fails with insufficient funds until a new
-    /// refresh completes.
+    /// Marks an asset's cached positions as possibly out of date, so that no request fails with insufficient funds
+    /// until the holdings have been reread.
     pub(super) fn mark_stale(&mut self, asset: AssetType) {
         self.stale_assets.insert(asset, self.refresh_count + 1);
     }
@@ -98,7 +100,8 @@ impl Engine {
         }
     }
 
-    /// Frees small parked positions for a merge, because the payments that a shared asset receives are parked too.
+    /// Plans a merge of the smallest positions that were left for other processes with the same key, if there are too
+    /// many. They accumulate because incoming payments are also left unused while another process spends the asset.
     fn parked_surplus(&self, funds: &mut Funds, asset: &AssetType) -> Option<Selection> {
         let surplus = funds
             .parked(asset)
@@ -128,7 +131,8 @@ impl Engine {
             let count = stock.free_positions.saturating_sub(retain_largest).min(self.limits.inputs_max);
             let claim = funds.smallest(asset, count);
             if claim.len() <= count / 2 {
-                // most positions are too large to merge, so their number would stay above the threshold
+                // Skip the merge. Most positions are too large to add up without an overflow, so their number would
+                // stay above the threshold.
                 return None;
             }
             let total = claim.iter().map(quantity_of).fold(Quantity::ZERO, sum);
@@ -176,7 +180,7 @@ impl Engine {
         self.funds.lock().begin_refresh();
         let sender = Arc::clone(&self.sender);
         self.refresh_count += 1;
-        // the refresh recomputes the next expiry from all existing allocations
+        // Clear the next expiry time, because it is recomputed from the allocations that this read returns.
         (self.has_skipped_refresh, self.next_expiry) = (false, None);
         self.refresh_started_at = Instant::now();
         self.refresh = Some(seams::tasks::spawn(async move { sender.read_unspent_outputs().await }));
@@ -196,7 +200,8 @@ impl Engine {
                 tracing::debug!(%problem, "the party's outputs could not be read");
                 self.funds.lock().abandon_refresh();
                 if crate::connection::policy::is_retired_keys_error(&problem) {
-                    // waiting does not help, so the requests that need this read fail now
+                    // Dispatch all queues, so that the requests that need this read fail now. The signer's keys are
+                    // retired, so a retry cannot succeed.
                     self.mark_all_dirty();
                 }
                 self.refresh_error = Some(problem);
@@ -229,7 +234,7 @@ impl Engine {
     }
 }
 
-/// Waits for the refresh in progress to end; for ever if there is none.
+/// Waits for the running read of the party's holdings, and returns its result. Never completes if no read is running.
 pub(super) async fn refresh_result(refresh: &mut Option<HoldingsTask>) -> Result<Vec<LiveOutput>, Problem> {
     match refresh {
         Some(refresh) => refresh

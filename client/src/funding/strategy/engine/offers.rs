@@ -1,5 +1,5 @@
-//! Prevents open swap offers from blocking other requests. An offer holds its claim until the counterparty responds or
-//! the offer expires.
+//! Prevents open swap offers from blocking other requests. An offer's positions stay reserved until the counterparty
+//! responds or the offer expires.
 
 use std::time::Duration;
 
@@ -13,24 +13,27 @@ use super::super::selection::{NotSelected, Selection};
 use super::{Engine, QueueId, to_u64};
 use crate::transaction::total::Total;
 
-/// The maximum age of the holdings from which a swap selects a position, because a swap cannot be retried with other
-/// positions.
+/// The maximum age of the cached holdings from which a swap may select a position. A stale position may already be
+/// spent, and a swap cannot be retried with another position.
 const HOLDINGS_AGE_MAX: Duration = Duration::from_secs(60);
 
-/// While other swaps are active, a swap claims a whole shard only if the remaining funds cover this many more swaps.
-/// Otherwise, locking the shard's surplus could block them.
+/// A swap may reserve a larger position than it needs only if the remaining free funds cover at least this number of
+/// further swaps of the same size. The rule applies only while other swaps are active, because the reserved surplus
+/// could block them.
 const FURTHER_SWAPS_MIN: i128 = 16;
 
-/// The open offers of one asset.
+/// The amount of one asset that open swap offers have reserved, and the requests that are waiting for those funds.
 #[derive(Debug, Default)]
 pub(super) struct OfferedFunds {
     claimed: Total,
-    /// The requests that cannot be paid until an offer ends.
+    /// The requests that cannot be paid until a swap offer releases its reserved funds.
     deferred: Vec<PendingRequest>,
 }
 
 impl Engine {
-    /// A position that a swap can claim without a split: the smallest that suffices, if it leaves at least half of the other funds free.
+    /// Selects the smallest existing position that covers a swap, which avoids a split transaction. Returns `None` if a
+    /// split is preferable, for example because the position would tie up more than half of the funds that the swap
+    /// does not need.
     pub(super) fn shard_for_swap(
         &self,
         id: QueueId,
@@ -38,7 +41,8 @@ impl Engine {
         asset: &AssetType,
         amount: Quantity,
     ) -> Option<Result<Selection, NotSelected>> {
-        // prefer a split, which creates a position that no other process knows and no deferred request is waiting for
+        // Use a split if another process or a waiting request may compete for the existing positions, or if the balance
+        // must be concealed. A split creates a new position just for this swap.
         let is_shared = self.used_assets.get(asset).is_some_and(|used| used.was_shared);
         if is_shared
             || self.conceals_balance()
@@ -75,14 +79,16 @@ impl Engine {
         }
     }
 
-    /// Retries all deferred requests, because the party may have received funds.
+    /// Requeues all requests that were waiting for funds reserved by swap offers, because the party may have received
+    /// other funds.
     pub(super) fn resume_deferred(&mut self) {
         let deferred = self.offered_funds.values_mut().flat_map(|offered| offered.deferred.drain(..)).collect();
         self.offered_funds.retain(|_, offered| offered.claimed != Total::default());
         self.requeue(deferred);
     }
 
-    /// Removes the first request of a queue if it needs funds that offers have claimed. Returns whether it did.
+    /// Sets a queue's first request aside if it needs funds that swap offers have reserved, or fails the request if it
+    /// has timed out. Returns whether the request was removed from the queue.
     pub(super) fn defer_first_request(&mut self, id: QueueId, now: Instant) -> bool {
         let funds = self.funds.lock();
         let shortfall = self.first_request_needs(id).iter().copied().find(|(asset, required)| {
@@ -100,7 +106,7 @@ impl Engine {
             self.fail(item, Unsettled::Shortage(shortage));
             return true;
         }
-        // funds received since the last refresh may cover the request
+        // Reread the holdings, because funds received since the last read may cover the request.
         if self.refresh_started_at < item.arrived_at {
             self.begin_refresh();
         }

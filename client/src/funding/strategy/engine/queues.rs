@@ -13,8 +13,8 @@ use super::super::selection::{
 use super::{Engine, QueueId, REMAINDER_BATCH_SIZE, RequestQueue, TransactionPurpose, to_u64};
 use crate::transaction::faults::Shortage;
 
-/// The number of waiting requests that are scanned for requests with the same parties: about 40 for each of 100
-/// counterparties.
+/// The maximum number of queued requests that the engine scans to find requests with the same parties. With 100
+/// counterparties, a scan finds about 40 requests for each.
 pub(super) const LOOKAHEAD_REQUESTS_MAX: usize = 4_096;
 
 impl Engine {
@@ -50,11 +50,13 @@ impl Engine {
         self.dirty_queues.extend(self.queues.keys().copied());
     }
 
-    /// Sends all transactions that can be sent. Returns when something is due next.
+    /// Sends transactions for all requests that are ready and funded. Returns the time of the next queue timer or
+    /// holdings refresh.
     pub(super) fn dispatch(&mut self, accepting: bool) -> Instant {
         let now = Instant::now();
         if now >= self.next_refresh_at {
-            // reschedule even if a refresh is in progress, because it may take longer than the interval
+            // Schedule the next holdings refresh even if one is in progress, because a refresh may take longer than the
+            // interval.
             self.next_refresh_at = now + self.options.refresh_every;
             self.refresh_unless_idle();
         }
@@ -67,7 +69,7 @@ impl Engine {
         }
         while !self.dirty_queues.is_empty() {
             let mut ids: Vec<QueueId> = std::mem::take(&mut self.dirty_queues).into_iter().collect();
-            // the oldest request chooses first
+            // Dispatch the queue with the oldest request first, so that it has the first choice of positions.
             ids.sort_by_cached_key(|id| self.arrival_order(*id));
             for id in ids {
                 let due = self.dispatch_queue(id, now, accepting);
@@ -97,7 +99,8 @@ impl Engine {
             let next_refresh = self.next_refresh_at;
             let Some(queue) = self.queues.get_mut(&id) else { return next_refresh };
             let open_max = if id.1 == QueueKind::Remainder { 1 } else { self.window.limit() };
-            // rebalancing uses the remainder, too
+            // Block the queue that pays from the pool's one large position during a rebalancing transaction, which also
+            // spends that position.
             let rebalanced =
                 id.1 == QueueKind::Remainder && id.0.is_some_and(|asset| self.maintenance.contains_key(&asset));
             queue.is_blocked = queue.open_transactions >= open_max || rebalanced;
@@ -112,10 +115,11 @@ impl Engine {
                     self.blocked_multi_asset.insert(id);
                 }
                 if let Some(queue) = self.queues.get_mut(&id) {
-                    // the request is waiting for an older request rather than for funds, so restart its timeout
+                    // Restart the request's timeout, because it is waiting for an older request rather than for funds.
                     queue.last_progress_at = Some(now);
                 }
-                // otherwise two requests that each have priority for an asset could deadlock
+                // Release this queue's priority access to assets while it yields. Otherwise, two requests that each
+                // have priority for a different asset could deadlock.
                 self.release_asset_priority(id);
                 return next_refresh;
             }
@@ -139,7 +143,8 @@ impl Engine {
             if selection == Err(NotSelected::Wait) && self.defer_first_request(id, now) {
                 continue;
             }
-            // no other queue takes the positions that the main queue of a sized pool waits for
+            // Only a request that could starve needs priority. A single-asset request in the `p99` strategy's main
+            // queue cannot starve, because no other queue uses the same positions.
             let may_starve = is_multi_asset || id.1 != QueueKind::Main || !matches!(self.selector, Selector::Sized(_));
             if selection == Err(NotSelected::Wait) && may_starve {
                 self.take_asset_priority(id);
@@ -204,8 +209,8 @@ impl Engine {
             .any(|(asset, _)| self.asset_priority.get(asset).is_some_and(|holder| is_older(*holder)))
     }
 
-    /// Gives a queue's first request priority for the assets in which it has insufficient free funds. The queue retains
-    /// any priority that it already has, and other assets are unaffected.
+    /// Gives a queue's first request priority for each asset of which it needs more than is free, so that newer
+    /// requests cannot starve it. The queue retains any priority that it already has.
     pub(super) fn take_asset_priority(&mut self, id: QueueId) {
         let Some(first) = self.queues.get(&id).and_then(|queue| queue.waiting.front()) else { return };
         let short: Vec<AssetType> = {
@@ -214,14 +219,15 @@ impl Engine {
             first.required_funds.iter().filter(is_short).map(|(asset, _)| *asset).collect()
         };
         for asset in short {
-            // this request did not have to yield, so the previous holder's first request is newer
+            // Take over the priority for this asset, and dispatch the queue that had it. That queue's first request is
+            // newer, because otherwise this request would have yielded.
             if let Some(holder) = self.asset_priority.insert(asset, id).filter(|holder| *holder != id) {
                 self.dirty_queues.insert(holder);
             }
         }
     }
 
-    /// Releases a queue's priority for all assets.
+    /// Releases a queue's priority access to all assets, so that requests in other queues no longer wait for it.
     pub(super) fn release_asset_priority(&mut self, id: QueueId) {
         let reserved = self.asset_priority.iter().filter(|(_, holder)| **holder == id);
         let reserved: Vec<AssetType> = reserved.map(|(asset, _)| *asset).collect();
@@ -238,9 +244,9 @@ impl Engine {
         }
     }
 
-    /// Fails a queue's first request once a sufficiently recent refresh confirms that it cannot be paid, because the
-    /// party may have received funds. Also waits for refunds that are in flight. If it is too early to fail the
-    /// request, returns when to check again.
+    /// Fails a queue's first request, which cannot be paid from the cached funds. First waits for a fresh read of the
+    /// holdings and for any in-flight refunds, because either may provide the funds. While waiting, returns the time at
+    /// which to check again.
     pub(super) fn fail_first_after_refresh(&mut self, id: QueueId, now: Instant, fault: Unsettled) -> Option<Instant> {
         let arrived = self.queues.get(&id)?.waiting.front()?.arrived_at;
         let needs = self.first_request_needs(id);
@@ -279,8 +285,9 @@ impl Engine {
         queue.last_progress_at.max(Some(queue.waiting.front()?.arrived_at))
     }
 
-    /// Moves requests with the same parties as the first request directly behind it, preserving their order. They
-    /// overtake other requests only if the free funds cover all of them, so that no older request fails as a result.
+    /// Reorders a queue so that requests with the same parties as its first request directly follow that request, in
+    /// their original order. They overtake other requests only if the free funds cover all of them, so that no older
+    /// request fails as a result.
     fn group_by_parties(&mut self, id: QueueId) {
         let batch_max = self.batch_max(id);
         let Some(RequestQueue { waiting, .. }) = self.queues.get_mut(&id) else { return };
@@ -315,7 +322,7 @@ impl Engine {
             }
             items_max = items_max.min(item.batch_max);
             inputs += item.request.allocations().count();
-            // half of the inputs are reserved for positions
+            // Limit allocations to half of the transaction's inputs, leaving the other half for the party's positions.
             let is_full = items.len() >= items_max || inputs > self.limits.inputs_max / 2 || self.must_yield(id, item);
             if is_full && !items.is_empty() {
                 break;
@@ -331,9 +338,11 @@ impl Engine {
         }
         let mut selection = self.selector.select(&funds, id.1, &demands, bounds, self.sender.client.entropy())?;
         let selected_items = items.iter().take(selection.request_count);
-        // do not add unneeded inputs after a lost race, or reveal them to a counterparty
+        // Merge extra positions into the transaction only on the first attempt, because more inputs risk another
+        // conflict. Never merge positions that must be hidden from counterparties.
         let may_merge = |item: &&PendingRequest| {
-            // the proceeds are added to the merged positions, and the sum must not overflow
+            // Do not merge if a leg is very large, because adding the received amount to the merged positions could
+            // overflow.
             item.retries == 0
                 && item.request.terms().legs.iter().all(|leg| leg.quantity.checked_add(leg.quantity).is_some())
         };
@@ -359,8 +368,8 @@ impl Engine {
         self.launch(TransactionPurpose::Requests(id), items, selection);
     }
 
-    /// Lets the first request wait for claimed positions, or fails it if its deadline has passed. Returns when to check
-    /// again.
+    /// Lets a queue's first request wait for other transactions to release positions, or fails the request if its
+    /// deadline has passed. Returns the time at which to check again.
     pub(super) fn wait_or_time_out(&mut self, id: QueueId, now: Instant) -> Option<Instant> {
         if let Some(at) = self.unpark_time(id) {
             return (now < at || !self.unpark_for_first_request(id)).then_some(at);
@@ -372,13 +381,14 @@ impl Engine {
         }
         let mut maintenance = first.required_funds.iter().filter_map(|(asset, _)| self.maintenance.get(asset));
         if maintenance.any(|needed_by| needed_by.is_some() || self.pays_without_change(id)) {
-            // the request is waiting for a merge or split to finish, not for funds
+            // Do not time out, because the request is waiting for a merge or split to finish rather than for funds.
             return Some(self.next_refresh_at);
         }
         let shortage = {
             let funds = self.funds.lock();
             let inputs_max = self.limits.inputs_max.saturating_sub(first.request.allocations().count());
-            // the funds would suffice, but the positions of its queue are claimed
+            // If there is no other shortage, report the funds as locked: the total is sufficient, but other
+            // transactions have reserved the positions that this queue may use.
             let locked = || {
                 let stock = first.asset().map(|asset| funds.stock(&asset)).unwrap_or_default();
                 let Stock { free, claimed, allocated, .. } = stock;
@@ -417,7 +427,8 @@ impl Engine {
     }
 
     pub(super) fn fail(&self, item: PendingRequest, fault: Unsettled) {
-        // the holder of a reservation updates the metrics for its own swaps
+        // Do not count a failed funds reservation, because the task that requested it updates the metrics for its
+        // swaps.
         self.sender.metrics.lock().failed += u64::from(item.reservation_request().is_none());
         item.respond_failed(fault);
     }

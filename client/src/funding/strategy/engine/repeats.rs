@@ -16,7 +16,7 @@ impl Engine {
     /// the queue for further duplicates.
     pub(super) fn retry_after_repeat_check(&mut self, id: QueueId, mut items: Vec<PendingRequest>) {
         self.sender.metrics.lock().retries += to_u64(items.len());
-        // another process may have used these references since their last lookup
+        // Look up these requests' references again, because another process may have used them since the last lookup.
         items.iter_mut().for_each(|item| item.is_checked_for_repeat = false);
         self.release_asset_priority(id);
         items.extend(self.queues.get_mut(&id).into_iter().flat_map(|queue| queue.waiting.drain(..)));
@@ -29,7 +29,7 @@ async fn filter_out_repeats(sender: Arc<TransactionSender>, items: Vec<PendingRe
     let party = sender.party();
     let unscreened = items.iter().filter(|item| !item.is_checked_for_repeat);
     let references: Vec<_> = unscreened.flat_map(PendingRequest::references).map(|it| (party, it.clone())).collect();
-    // if the lookup fails, the ledger still rejects each repeat
+    // Ignore a failed lookup, because the ledger still rejects each duplicate request.
     let mut statuses =
         sender.client.reading_as([party]).reference_statuses(&references).await.unwrap_or_default().into_iter();
     let mut others = Vec::new();

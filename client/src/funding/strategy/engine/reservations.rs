@@ -1,5 +1,5 @@
-//! Selects and claims the funds that are reserved for swaps. Reservations have a separate queue for each asset, so that
-//! they neither break up the batches of other requests nor count towards their in-flight limit.
+//! Selects and reserves funds for swaps. Reservations have a separate queue for each asset, so that they neither break
+//! up the batches of other requests nor count towards their in-flight limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,8 +15,8 @@ use super::super::reservation::{ClaimMode, FundsReservation, RequiredFunds, Rese
 use super::super::selection::{Demand, NotSelected, Selection, TransactionLimits, select_exact};
 use super::{Engine, QueueId, TransactionPurpose};
 
-/// A reservation covers no further assets once it has this many split outputs, so that the reservations of all parties
-/// fit in one transaction.
+/// The maximum number of positions that one party may split off in a multi-asset swap transaction. The limit ensures
+/// that the outputs of all parties fit in one transaction.
 const SPLIT_OUTPUTS_MAX: usize = 128;
 
 impl Engine {

@@ -41,7 +41,8 @@ impl Engine {
         }
         if let AttemptResult::Failed(Unsettled::Rejected(rejection)) = &result {
             if spent_input(rejection).is_some() {
-                // another process has refunded an allocation, creating a position that this engine does not know
+                // Mark the assets as stale, because another process has refunded an allocation into a position that
+                // this engine has not seen.
                 draft.expired.iter().for_each(|allocation| self.mark_stale(allocation.contract.asset()));
             }
             let others = still_refundable(&draft.expired, rejection);
@@ -108,7 +109,8 @@ impl Engine {
                 }
             }
             AttemptResult::Unknown(token, problem) => {
-                // the next refresh shows which of these positions still exist
+                // Treat the inputs as spent, because the outcome is unknown. The next read of the holdings restores any
+                // that are still unspent.
                 self.funds.lock().spend(&draft.claim);
                 touched.iter().for_each(|asset| self.mark_stale(*asset));
                 self.begin_refresh();
@@ -122,7 +124,7 @@ impl Engine {
 
     pub(super) fn count_committed(&self, purpose: TransactionPurpose) {
         if purpose == TransactionPurpose::Reservation {
-            // the task that sent the transaction updates the metrics
+            // Skip a funds reservation, because the task that sent its transaction updates the metrics.
             return;
         }
         let mut metrics = self.sender.metrics.lock();
@@ -160,7 +162,8 @@ impl Engine {
         self.retry(draft.items, &fault);
     }
 
-    /// A grant was revoked: fails the requests that pay under it, and retries the others.
+    /// Handles a revoked grant: fails the requests that depend on the grant, and retries the transaction's other
+    /// requests.
     pub(super) fn handle_revoked_grant(&mut self, draft: TransactionDraft, grant: OutputId, fault: &Unsettled) {
         self.begin_refresh();
         let asset = draft.grants.iter().find(|used| used.id == grant).map(|used| used.contract.asset());
@@ -191,7 +194,8 @@ impl Engine {
         self.requeue(items);
     }
 
-    /// Retries requests after a pause with jitter. Those that were retried too often fail with `fault`.
+    /// Retries requests after a jittered backoff. A request that has reached its retry limit or its deadline fails with
+    /// `fault` instead.
     pub(super) fn retry(&mut self, items: Vec<PendingRequest>, fault: &Unsettled) {
         let mut retryable = Vec::with_capacity(items.len());
         let mut highest_retry_count = 0;

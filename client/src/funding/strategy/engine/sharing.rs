@@ -3,7 +3,8 @@
 //! A busy process spends its change before any other process can read it, so competing for the same positions would starve
 //! the others. Instead, each process *parks* some positions, which hides them from its own selection:
 //!
-//! * After a lost race, it parks all positions of the asset that it does not create itself.
+//! * After another process has spent one of its inputs first, a process parks all positions of that asset that it does
+//!   not create itself.
 //! * While it is busy, it parks one position of its own as a spare, so that another process can start.
 //!
 //! If the free positions cannot pay a request, the engine unparks positions. A request never fails with insufficient
@@ -21,27 +22,29 @@ use super::super::request::PendingRequest;
 use super::super::selection::{Selection, Selector, split_evenly, total_of};
 use super::{Engine, QueueId};
 
-/// An asset counts as busy after being spent continuously for this long. A pause of the same length resets it.
+/// How long an asset must be spent continuously before it is considered busy. The asset stops being busy after an
+/// equally long pause.
 const BUSY_AFTER: Duration = Duration::from_secs(1);
-/// How long an asset is assumed to be shared with another process after a lost race. Detecting the sharing again costs
-/// another lost race.
+/// How long the engine assumes that another process is using an asset, after that process spent one of the engine's
+/// inputs first. After the timeout, detecting the other process again costs another rejected transaction.
 const SHARING_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a request waits for claimed positions before parked positions are released for it. A swap offer may hold
-/// its claim much longer.
+/// How long a request waits for reserved positions to be released before it takes positions that were left for other
+/// processes with the same key. The wait is limited, because a swap offer may reserve positions for much longer.
 const UNPARK_AFTER: Duration = Duration::from_secs(1);
-/// The largest pool that sets aside a spare position for other processes. Larger pools have idle positions unless they
-/// are saturated, when a spare would cost throughput.
+/// The largest pool size at which the `shards` strategy leaves a spare position for other processes with the same key.
+/// A larger pool usually has idle positions anyway, and under full load a spare would reduce throughput.
 const SPARE_POOL_MAX: usize = 16;
-/// The number of largest parked positions among which one is chosen at random for unparking.
+/// When the strategy reclaims a position that it left for other processes with the same key, it picks at random among
+/// at most this number of the largest positions.
 const CANDIDATES_MAX: usize = 16;
 
-/// The recent use of an asset that a request has paid or received.
+/// Tracks when the engine last spent an asset, and whether another process competed for its positions.
 #[derive(Debug, Default)]
 pub(super) struct AssetUse {
-    /// When the latest uninterrupted series of transactions began and ended.
+    /// The start and end of the latest period in which transactions spent this asset continuously.
     spending_period: Option<(Instant, Instant)>,
     lost_race_at: Option<Instant>,
-    /// Whether another process has ever won a race for a position of this asset.
+    /// Whether another process has ever spent a position of this asset that the strategy was also trying to spend.
     pub(super) was_shared: bool,
 }
 
@@ -52,7 +55,8 @@ impl AssetUse {
 }
 
 impl Engine {
-    /// Records that another process has spent a position of this asset. `unspent` are the other inputs of the lost transaction.
+    /// Records that another process spent a position of this asset first. `unspent` lists the other inputs of the
+    /// rejected transaction.
     pub(super) fn record_lost_race(&mut self, asset: AssetType, unspent: &[LiveOutput]) {
         if !matches!(self.selector, Selector::Bookkeeping) {
             let used = self.used_assets.entry(asset).or_default();
@@ -61,7 +65,8 @@ impl Engine {
         }
     }
 
-    /// Records a transaction that has spent this asset, and parks a spare if the asset is busy.
+    /// Records that a transaction has spent this asset. If the asset is in continuous use, leaves a spare position for
+    /// other processes with the same key.
     pub(super) fn record_spending(&mut self, asset: AssetType, latency: Duration) {
         let (used, now) = (self.used_assets.entry(asset).or_default(), Instant::now());
         let continued = used.spending_period.filter(|(_, until)| now < *until + latency + BUSY_AFTER);
@@ -71,15 +76,16 @@ impl Engine {
         }
     }
 
-    /// Whether the engine should set aside a spare position of this asset for other processes. A sized pool needs none,
-    /// because its remainder is rarely in use.
+    /// Returns whether the engine should leave a spare position of this asset for other processes with the same key.
+    /// The `p99` strategy needs no spare, because its one large position is rarely in use.
     fn needs_spare(&self, asset: &AssetType) -> bool {
         matches!(self.selector, Selector::AllPositions | Selector::Shards { target: ..=SPARE_POOL_MAX })
             && self.used_assets.get(asset).is_some_and(AssetUse::is_busy)
             && !self.funds.lock().has_spare(asset)
     }
 
-    /// Divides the change of a transaction that would leave only one position, so that one half can become the spare.
+    /// Splits a transaction's change in two if it would otherwise be the asset's only position, so that one half can be
+    /// left for other processes with the same key.
     pub(super) fn split_for_spare(&self, items: &[PendingRequest], selection: &mut Selection) {
         let Some(asset) = items.first().and_then(PendingRequest::asset).filter(|asset| self.needs_spare(asset)) else {
             return;
@@ -93,8 +99,8 @@ impl Engine {
         }
     }
 
-    /// Returns when a queue's first request should stop waiting for claimed positions and use parked positions, if
-    /// there are any.
+    /// Returns the time at which a queue's first request may use parked positions (positions left for other processes
+    /// with the same key), or `None` if no parked position would help.
     pub(super) fn unpark_time(&self, id: QueueId) -> Option<Instant> {
         self.shortfall_with_parked_funds(id)?;
         Some(self.waiting_since(id)? + UNPARK_AFTER.min(self.options.funds_timeout))
@@ -106,15 +112,15 @@ impl Engine {
         needs.find(|(asset, required)| funds.parked(asset).len() > 0 && funds.stock(asset).free < *required)
     }
 
-    /// Unparks one position that covers a queue's first request, or all parked positions if none is large enough.
-    /// Returns whether any were unparked.
+    /// Takes back parked positions (positions left for other processes with the same key) for a queue's first request:
+    /// one position if it covers the request, otherwise all of them. Returns whether any position was taken back.
     pub(super) fn unpark_for_first_request(&mut self, id: QueueId) -> bool {
         let Some((asset, required)) = self.shortfall_with_parked_funds(id) else { return false };
         let mut funds = self.funds.lock();
         let sufficient: Vec<_> =
             funds.parked(&asset).rev().take_while(|it| quantity_of(it) >= required).copied().collect();
-        // The oldest position is the least likely to be in use. A random choice keeps waiting processes from selecting
-        // the same position.
+        // Choose either the oldest position, which is the least likely to be in use, or a random position, so that
+        // waiting processes do not all make the same choice.
         let random = usize::from(next_u64(self.sender.client.entropy()).to_le_bytes()[0]);
         let chosen = match random % 2 {
             0 => sufficient.iter().min_by_key(|position| position.place.sequence),
@@ -130,7 +136,8 @@ impl Engine {
         true
     }
 
-    /// Frees the parked positions of assets that are no longer shared or busy.
+    /// Takes back the positions that were left for other processes, for each asset that is no longer contended or in
+    /// continuous use.
     pub(super) fn unpark_idle_assets(&mut self) {
         let mut funds = self.funds.lock();
         for (asset, used) in &mut self.used_assets {

@@ -1,5 +1,5 @@
-//! Executes one transaction of joint swaps: builds it from the parties' reserved funds, collects all signatures, sends
-//! it, and reports the outcome to each swap.
+//! Executes a batch of swaps in one transaction: builds the transaction from the parties' reserved funds, collects all
+//! signatures, sends it, and reports the outcome to each swap.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,12 +37,14 @@ pub(super) struct BatchResult {
 
 enum SendResult {
     Committed(Settled, Option<PendingDelivery>),
-    /// A party's keys are retired, so the outcome is unknown until the transaction expires.
+    /// A policy change has invalidated a party's signatures. The outcome stays unknown, because the transaction can be
+    /// signed again until it expires.
     Unauthorised(Unresolved),
 }
 
 impl SwapBatch {
-    /// Sends the swaps, funded by one reservation per party in ascending order of party.
+    /// Settles the batch's swaps in one transaction. `reservations` contains each party's reserved funds, sorted by
+    /// party id.
     #[compiled_once]
     pub(super) async fn execute(self, reservations: Vec<FundsReservation>) -> BatchResult {
         let (started, swap_count) = (Instant::now(), self.swaps.len());
@@ -59,8 +61,8 @@ impl SwapBatch {
         BatchResult { swap_count, latency, swaps_to_retry }
     }
 
-    /// Sends the transaction, rebuilding it if its validity or head is outdated. Returns after all reservations have
-    /// ended.
+    /// Submits the transaction, and rebuilds it if its expiry time, or the ledger head that it includes, is outdated.
+    /// Returns once every party's funds reservation has been closed.
     async fn send(&self, reservations: Vec<FundsReservation>) -> Result<SendResult, JointFault> {
         let signers: Vec<_> = self.parties.swappers.iter().map(|it| Arc::clone(&it.sender.owner.signer)).collect();
         let mut rebuilds = Rebuilds::default();
@@ -134,8 +136,9 @@ impl SwapBatch {
         }
     }
 
-    /// Returns the swaps for an immediate retry, so that the swaps of unaffected parties can settle. Terms settle at
-    /// most once, so this is safe even if the unauthorised transaction is signed again.
+    /// Handles a transaction with unauthorised signatures by returning its swaps for an immediate retry, so that
+    /// unaffected parties' swaps can settle. Terms settle at most once, so the retry is safe even if the original
+    /// transaction is signed again.
     fn retry_without_waiting(self, token: Unresolved) -> Vec<JointSwap> {
         let Self { parties, mut swaps } = self;
         let sender = Arc::clone(&parties.submitting_swapper.sender);
@@ -166,7 +169,8 @@ impl SwapBatch {
                 sleep(parties.submitting_swapper.sender.client.jittered_pause(highest_retry_count)).await;
             }
         } else if self.swaps.len() > 1 && !is_final {
-            // halve the batch until the swap at fault is alone
+            // Halve the batch size on each retry, until the swap that causes the failure is isolated in its own
+            // transaction.
             let half = self.swaps.len() / 2;
             self.swaps.iter_mut().for_each(|swap| swap.batch_max = half);
         } else {
@@ -190,7 +194,7 @@ impl SwapBatch {
     }
 }
 
-/// The party whose position was spent, or whose grant was revoked.
+/// Returns the party whose spent position or revoked grant caused the rejection, if any.
 pub(in crate::funding::strategy) fn party_at_fault(
     rejection: &Rejection,
     reservations: &[FundsReservation],

@@ -11,7 +11,7 @@ use tokio::runtime::Handle;
 /// crash.
 pub(super) const LOCK_FILE: &str = "in-use";
 
-/// The files of one outbox. Every call but [`Self::execute`] may block.
+/// The storage backend of an outbox. Every method except [`Self::execute`] may block.
 #[expect(clippy::missing_errors_doc, reason = "each call fails if the disk does")]
 pub trait OutboxDisk: Send + Sync + Debug + 'static {
     /// Runs a job that calls this trait's blocking methods, either on a thread that may block or inline in a
@@ -24,7 +24,7 @@ pub trait OutboxDisk: Send + Sync + Debug + 'static {
     /// Returns whether a file exists at `path`.
     fn exists(&self, path: &Path) -> bool;
 
-    /// The content of a file.
+    /// Reads the entire content of a file.
     fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
 
     /// Replaces or creates a file, atomically and durably.
@@ -92,7 +92,7 @@ impl OutboxDisk for LockedDirectory {
     fn sync(&self, directory: &Path) -> io::Result<()> {
         match File::open(directory) {
             Ok(directory) => directory.sync_all(),
-            // a deleted directory has no files left to sync
+            // Treat a missing directory as synced, because it has no files left.
             Err(missing) if missing.kind() == io::ErrorKind::NotFound => Ok(()),
             Err(error) => Err(error),
         }
