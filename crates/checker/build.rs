@@ -1,4 +1,5 @@
-//! Makes the check of the system's build prerequisites run early in the build; see the `prerequisites` crate.
+//! A build script that makes Cargo check for the required system tools early in the build. See the `prerequisites`
+//! crate.
 
 fn main() {
     prerequisites::wait();

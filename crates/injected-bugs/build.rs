@@ -1,4 +1,5 @@
-//! Makes the check for build prerequisites run early in the build. See the `prerequisites` crate.
+//! A build script that makes Cargo check for the required system tools early in the build. See the `prerequisites`
+//! crate.
 
 fn main() {
     prerequisites::wait();

@@ -8,7 +8,7 @@ const LIBRARY_PATH_VARIABLE: &str = "Z3_LIBRARY_PATH_OVERRIDE";
 /// The oldest libz3 version that the bindings accept. Must match the version in `scripts/prepare.sh`.
 const Z3_VERSION_MIN: &str = "4.13.3";
 
-/// The output of a program, or `None` if it fails.
+/// Runs a command and returns its trimmed standard output, or `None` if the command fails.
 fn command_output(program: &str, arguments: &[&str]) -> Option<String> {
     let output = Command::new(program).args(arguments).output().ok().filter(|output| output.status.success())?;
     Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
@@ -56,8 +56,8 @@ fn is_installed(program: &str) -> bool {
     command_output(program, &["--version"]).is_some()
 }
 
-/// Returns `false` only if libclang is certainly missing. bindgen searches many locations, and this function knows only
-/// Debian's.
+/// Returns whether libclang may be installed. The result is `false` only if libclang is certainly missing, because
+/// bindgen searches many locations and this function checks only those used on Debian.
 fn may_have_libclang() -> bool {
     let is_libclang = |line: &str| line.contains("libclang") && !line.contains("libclang-cpp");
     tracked_env_var("LIBCLANG_PATH").is_some()

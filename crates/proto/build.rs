@@ -19,7 +19,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         }
     }
     std::fs::write(directory.join("methods.rs"), format!("&{paths:?}"))?;
-    // generate `Bytes` fields, which share payloads instead of copying them
+    // Generate `Bytes` fields, which share payloads instead of copying them.
     tonic_prost_build::configure()
         .bytes(".")
         .btree_map(".")

@@ -1,13 +1,14 @@
-//! Checks that the RocksDB library that `scripts/setup` has cached still fits the bindings.
+//! Checks that the RocksDB library cached by `scripts/setup` matches the version of the Rust bindings.
 //!
 //! The check is in this crate because Cargo exposes the version of `librocksdb-sys` only to its direct dependents.
 
 use std::env;
 use std::path::Path;
 
-/// The cached library's directory, as `scripts/prepare.sh` names it: `seriatim/rocksdb-VERSION-KEY`.
+/// The path fragment that identifies a cached RocksDB library. `scripts/prepare.sh` names the directory
+/// `seriatim/rocksdb-VERSION-KEY`.
 const CACHE_PATH_MARKER: &str = "/seriatim/rocksdb-";
-/// The suffix of the unoptimised library that release 0.4.0 configured.
+/// The directory suffix of the unoptimised RocksDB build that release 0.4.0 used.
 const UNOPTIMISED_SUFFIX: &str = "-O0";
 
 fn check_cached_library(directory: &str) -> Result<(), String> {

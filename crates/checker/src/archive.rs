@@ -1,4 +1,4 @@
-//! Storage outside memory for the older part of a replay's history.
+//! On-disk storage for the older part of a replay's history, which limits the replay's memory use.
 //!
 //! Outcomes depend on all the history that a ledger retains, such as which transaction spent an output and whether
 //! terms have settled. A replay needs all of these facts to check outcomes exactly. It therefore moves them to an
@@ -14,37 +14,40 @@ use ledger::{Hash, Origin, OutputId, Sequence, TermsId, TransactionId};
 
 use crate::retention::ReplayedHistory;
 
-/// The rows (transactions, outputs and batches) that a replay gathers before it archives them: about 40 MB.
+/// The number of rows (transactions, outputs and batches) that a replay accumulates in memory before it moves them to
+/// its on-disk archive. They take about 40 MB.
 pub const RECENT_ROWS: usize = 500_000;
 
-/// The key by which a [`Fact`] is looked up.
+/// The key under which an [`Archive`] stores a history record ([`Fact`]).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize)]
 pub enum FactKey {
-    /// Finds [`Fact::Sequenced`] by its transaction.
+    /// The key for looking up a transaction's log position ([`Fact::Sequenced`]).
     Sequenced(TransactionId),
-    /// Finds [`Fact::Spent`] by the output's origin.
+    /// The key for looking up which transaction spent an output ([`Fact::Spent`]).
     Spent(Origin),
-    /// Finds [`Fact::Settled`] by its terms.
+    /// The key for looking up which transaction settled a set of terms ([`Fact::Settled`]).
     Settled(TermsId),
-    /// Finds [`Fact::Root`] by the log's size.
+    /// The key for looking up the Merkle root at a log size ([`Fact::Root`]).
     Root(Sequence),
 }
 
-/// A record of past history that a replay has established. A fact's encoding begins with the encoding of its key.
+/// A history record that a replay can move from memory to its [`Archive`]. The record's encoding begins with the
+/// encoding of its [`FactKey`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum Fact {
     /// The transaction was sequenced at this log position.
     Sequenced(TransactionId, Sequence),
     /// An output was consumed by this transaction. The log position is that of the transaction that created the output.
     Spent(Origin, OutputId, TransactionId, Sequence),
-    /// Terms were settled, or a note was committed, by the transaction at this log position.
+    /// The transaction at this log position settled these terms, or committed the note (a reference or an asset
+    /// description) with this id.
     Settled(TermsId, TransactionId, Sequence),
     /// The Merkle root of the log at this size, and the number of the last batch that ended at this size.
     Root(Sequence, Hash, u64),
 }
 
 impl Fact {
-    /// Returns the key under which an archive stores this fact.
+    /// Returns the key under which an archive stores this history record.
     #[must_use]
     pub const fn key(&self) -> FactKey {
         match *self {
@@ -81,24 +84,26 @@ impl HistoryHorizon {
     }
 }
 
-/// Storage for the facts of one replay. The content is lost when the archive is dropped, unless it was saved.
+/// Key-value storage for the history records ([`Fact`]) that a replay moves out of memory. The content is lost when the
+/// archive is dropped, unless it was saved.
 #[expect(clippy::missing_errors_doc, reason = "every method fails if the storage does")]
 pub trait Archive: Debug + Send + Sync {
-    /// The fact that was last added under this key.
+    /// Returns the history record that was most recently stored under `key`, if any.
     fn get(&self, key: &FactKey) -> io::Result<Option<Fact>>;
     /// Prefetches these keys to speed up later calls of [`Self::get`]. May be called on any thread, and does not affect
     /// results.
     fn prefetch(&self, _keys: &[FactKey]) {}
-    /// Adds facts. From now on, the archive may drop any fact that `horizon` does not include.
+    /// Stores history records. After this call, the archive may delete any record older than `horizon`, the start of
+    /// the retained history.
     fn add(&self, facts: &[Fact], horizon: HistoryHorizon) -> io::Result<()>;
-    /// All facts, one for each key.
+    /// Iterates over all stored history records, yielding one record per key.
     fn facts(&self) -> Box<dyn Iterator<Item = io::Result<Fact>> + '_>;
-    /// Makes the present content durable in a new directory, at a cost that does not depend on its size.
+    /// Saves the archive's current content durably in a new directory. The cost does not depend on the archive's size.
     fn save(&self, directory: &Path) -> io::Result<()>;
 }
 
-/// A function that opens an archive whose working files are under the first directory. The archive is empty, or starts
-/// with the content saved in the second directory, which is left unchanged.
+/// A function that opens an [`Archive`]. The first argument is the directory for working files. The optional second
+/// argument is a saved archive, which supplies the initial content and is left unchanged.
 pub type OpenArchive = fn(&Path, Option<&Path>) -> io::Result<Arc<dyn Archive>>;
 
 /// A replay's handle to its archive. After the archive's first failure, lookup results are no longer trusted.
@@ -106,9 +111,10 @@ pub type OpenArchive = fn(&Path, Option<&Path>) -> io::Result<Arc<dyn Archive>>;
 pub(crate) struct ArchiveHandle {
     pub(crate) archive: Arc<dyn Archive>,
     pub(crate) recent_rows: usize,
-    /// The number of rows that stayed in memory when facts were last moved to the archive.
+    /// The number of rows that stayed in memory after history was last moved to the archive.
     pub(crate) resident_rows: usize,
-    /// The number of times that facts were moved to the archive. Loading saved content counts as one move.
+    /// The number of times that history was flushed from memory to the archive. Loading a saved archive counts as one
+    /// flush.
     pub(crate) move_count: u64,
     pub(crate) fault: OnceLock<String>,
 }

@@ -1,9 +1,9 @@
 //! Attestations: a prover's signed verdicts on ranges of batches. They form a hash chain, and can be verified without a
 //! solver.
 //!
-//! An attestation is credible because of the evidence that it names, not because of its signature: anyone who has the
-//! chunks can replay them ([`Attestation::verify_evidence`]). The signature shows who is responsible for the verdict, and m
-//! of n provers can be required to agree.
+//! A verifier need not trust the prover: an attestation contains the hashes of its evidence, so anyone who has the
+//! chunks can replay them ([`Attestation::verify_evidence`]). The signature identifies who is responsible for the
+//! verdict, and lets a verifier require that m of n provers agree.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,9 +36,9 @@ pub struct Statement {
     pub cluster: ClusterId,
     /// The ledger's Raft group.
     pub group: u16,
-    /// The first batch that the statement covers.
+    /// The first batch that the attestation covers.
     pub first_batch: u64,
-    /// The last batch that the statement covers.
+    /// The last batch that the attestation covers.
     pub last_batch: u64,
     /// The frontier before the first batch.
     pub before: Frontier,
@@ -67,30 +67,33 @@ pub struct ProofStatistics {
     pub transactions: u64,
     /// The number of evidence chunks that were checked.
     pub chunks: u64,
-    /// The number of components: sets of transactions that share no output with any other set.
+    /// The number of independent groups of transactions (connected components), where no two groups share an output.
     pub components: u64,
-    /// The number of proof obligations (windows).
+    /// The number of proof obligations, which metrics call windows.
     pub windows: u64,
-    /// The number of proof obligations whose pattern was already proved.
+    /// The number of cache hits: proof obligations whose pattern (their structure without ids and amounts) had already
+    /// been proved.
     pub pattern_hits: u64,
-    /// The number of proof obligations whose pattern had to be proved.
+    /// The number of cache misses: proof obligations whose pattern (their structure without ids and amounts) had to be
+    /// proved.
     pub pattern_misses: u64,
-    /// Known patterns that were proved again as a check.
+    /// The number of previously proved patterns that were proved again as a spot check.
     pub audits: u64,
-    /// Queries to the solver.
+    /// The number of queries sent to the solver.
     pub solver_checks: u64,
-    /// Queries that the solver left undecided.
+    /// The number of queries for which the solver returned "unknown".
     pub solver_unknown: u64,
-    /// Obligations that stayed undecided. If there are any, nothing is proved.
+    /// The number of proof obligations that were neither proved nor refuted. It must be zero for a PROVED verdict.
     pub undecided: u64,
-    /// Time in the solver, in microseconds.
+    /// The time spent in the solver, in microseconds.
     pub solver_us: u64,
-    /// Total time, in microseconds.
+    /// The total time spent proving the batches, in microseconds.
     pub total_us: u64,
 }
 
 impl ProofStatistics {
-    /// Adds another set of statistics to these. Sums saturate, because a signed attestation may claim any numbers.
+    /// Adds each counter in `other` to these statistics. The sums saturate, because an attestation may contain
+    /// arbitrarily large numbers.
     pub fn add(&mut self, other: &Self) {
         for (sum, other) in [
             (&mut self.transactions, other.transactions),
@@ -116,22 +119,22 @@ impl ProofStatistics {
 pub struct Findings {
     /// The batches and the evidence that were checked.
     pub statement: Statement,
-    /// One verdict for all batches of the statement.
+    /// The prover's verdict, which applies to all of the attested batches.
     pub verdict: Verdict,
     /// The versions of the checker, encoder and solver that produced the verdict.
     pub versions: Versions,
-    /// The patterns that were used, as digests of their keys, in ascending order and without duplicates.
+    /// The hashes of the proof patterns that the prover used, in ascending order and without duplicates.
     pub patterns: Vec<Hash>,
     /// Counters and timings for the work that produced the verdict.
     pub statistics: ProofStatistics,
-    /// The hash of the same prover's previous attestation; [`Attestation::NONE`] for its first.
+    /// The hash of the same prover's previous attestation, or [`Attestation::NONE`] if there is no predecessor.
     pub predecessor: Hash,
 }
 
-/// Findings and their prover's signature.
+/// A prover's signed verdict on a range of batches.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Attestation {
-    /// The signed content.
+    /// The content that the prover signed, including the range of batches and the verdict.
     pub findings: Findings,
     /// The prover's key.
     pub prover: Party,
@@ -151,7 +154,8 @@ pub enum AttestationFault {
     /// The signature is not the prover's.
     #[error("the signature is not the prover's")]
     Signature,
-    /// The attestation's frontiers do not delimit a range of whole batches, or the range is too long.
+    /// The attested range does not start and end at batch boundaries that match its batch numbers, or the range is too
+    /// long.
     #[error("the attestation does not cover whole batches: from {first} to {last}")]
     Run {
         /// The attestation's first batch.
@@ -167,7 +171,8 @@ pub enum AttestationFault {
         /// A description of the mismatch with the previous attestation.
         what: &'static str,
     },
-    /// The attestation claims a proof although this many proof obligations are undecided.
+    /// The verdict is PROVED although some proof obligations are undecided. Contains the number of undecided
+    /// obligations.
     #[error("the verdict is proved, but {0} obligations are undecided")]
     Undecided(u64),
     /// The supplied evidence differs from the evidence that was attested.
@@ -252,7 +257,7 @@ impl Statement {
 }
 
 impl Attestation {
-    /// The predecessor of a prover's first attestation.
+    /// The all-zero hash that a prover's first attestation uses in place of a predecessor's hash.
     pub const NONE: Hash = Hash::from_bytes([0; 32]);
 
     /// Returns this attestation's hash, which the prover's next attestation carries as its predecessor.
@@ -309,7 +314,8 @@ impl Attestation {
         Ok(())
     }
 
-    /// Checks signature and evidence: [`Self::verify_signature`], then [`Self::verify_evidence`].
+    /// Verifies the attestation's signature with [`Self::verify_signature`], and then replays its evidence with
+    /// [`Self::verify_evidence`].
     ///
     /// # Errors
     /// The signature or the evidence is invalid.
@@ -339,8 +345,8 @@ impl Attestation {
     }
 }
 
-/// Verifies that the attestations of one prover form a chain: each names its predecessor and begins at the frontier
-/// where that one ended. Returns the frontier after the last.
+/// Verifies that one prover's attestations form a hash chain. Each attestation must contain the hash of its
+/// predecessor, and begin at the frontier where the predecessor ended. Returns the frontier after the last attestation.
 ///
 /// # Errors
 /// Returns the fault of the first attestation that is invalid, breaks the chain or is not a proof.
@@ -369,8 +375,8 @@ pub fn verify_chain(
     Ok(frontier)
 }
 
-/// Verifies that enough of the trusted provers proved a batch from the same evidence; each counts once. Their attestations
-/// may cover runs of different lengths. Returns the hash of the evidence.
+/// Verifies that at least `required` distinct trusted provers proved `batch` from the same evidence, and returns the
+/// hash of that evidence. The attestations may cover different ranges of batches.
 ///
 /// # Errors
 /// Fewer than `required` trusted provers agree.
@@ -381,7 +387,7 @@ pub fn verify_agreement(
     required: usize,
 ) -> Result<Hash, AttestationFault> {
     let verified = attestations.iter().filter(|it| {
-        // the signature of an attestation that does not cover the batch need not be checked
+        // To save time, verify the signature only if the attestation covers the batch.
         it.findings.statement.evidence_of(batch).is_some() && it.verify_signature(trusted).is_ok()
     });
     let (found, evidence) = largest_agreement(batch, verified);
@@ -389,8 +395,9 @@ pub fn verify_agreement(
     agreed_evidence.ok_or(AttestationFault::TooFew { found, trusted: trusted.len(), required })
 }
 
-/// The largest number of provers that proved a batch from the same evidence, each counted once, and the hash of that
-/// evidence. The caller has verified the signatures ([`Attestation::verify_signature`]).
+/// Finds the largest group of distinct provers that proved `batch` from the same evidence. Returns the group's size and
+/// the hash of that evidence. The caller must already have verified the signatures with
+/// [`Attestation::verify_signature`].
 #[must_use]
 pub fn largest_agreement<'a>(batch: u64, verified: impl IntoIterator<Item = &'a Attestation>) -> (usize, Option<Hash>) {
     let mut provers: BTreeMap<Hash, BTreeSet<&Party>> = BTreeMap::new();

@@ -1,8 +1,8 @@
 //! Prover checkpoints: serialised replay states, from which a replay can resume without the earlier history.
 //!
-//! A checkpoint that decodes is complete, but not necessarily correct. Any state that a replay takes from a checkpoint
-//! appears in the evidence of the batches that use that state. A verifier that compares this evidence with the
-//! attestations of trusted provers therefore need not trust the checkpoint's source.
+//! A checkpoint that decodes successfully is complete, but not necessarily correct. Its source need not be trusted,
+//! however: whenever a batch uses state from the checkpoint, that state appears in the batch's evidence. A verifier can
+//! compare this evidence with the attestations of trusted provers.
 
 mod stream;
 
@@ -35,7 +35,8 @@ pub enum CopyFault {
     /// The checkpoint was written by an incompatible version.
     #[error("the prover checkpoint cannot be read: {0}")]
     Unreadable(String),
-    /// The file is a prover's local checkpoint, which is missing the archived history.
+    /// The file is a prover's local checkpoint, which cannot be loaded on its own because its older history is in a
+    /// separate on-disk store.
     #[error(
         "the file contains only the in-memory part of a prover checkpoint: download a complete checkpoint from the \
          prover (GET /v1/replay-copy)"
@@ -94,7 +95,7 @@ impl ReplayCheckpoint {
         Ok(checkpoint)
     }
 
-    /// The inverse of [`Self::to_bytes`].
+    /// Verifies the checksum of the bytes that [`Self::to_bytes`] produced, and decodes the checkpoint.
     fn decode(bytes: &[u8]) -> Result<Self, CopyFault> {
         let (checksum, content) = bytes.split_first_chunk::<32>().ok_or(CopyFault::Damaged)?;
         if tagged_hash(HASH_DOMAIN, &[content]) != *checksum {
@@ -103,7 +104,8 @@ impl ReplayCheckpoint {
         borsh::from_slice(content).map_err(|fault| CopyFault::Unreadable(fault.to_string()))
     }
 
-    /// Restores the replay of the ledger `cluster`. `seed` seeds the hash maps, and should be unknown to clients.
+    /// Creates a replay from this checkpoint, which must belong to the ledger `cluster`. `seed` randomises the replay's
+    /// hash maps, and should be unknown to clients.
     ///
     /// # Errors
     /// The checkpoint belongs to another ledger or is internally inconsistent.

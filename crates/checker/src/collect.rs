@@ -28,28 +28,29 @@ use crate::state::ReplayState;
 
 pub use crate::collected::Collected;
 
-/// A node's claims about one transaction.
+/// The unverified data that a node reports about one transaction, such as its outcome and the outputs that it consumed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TransactionClaims {
     /// The transaction's outcome.
     pub record: OutcomeRecord,
     /// The transaction, decoded from the bytes in the log.
     pub received: ReceivedTransaction,
-    /// The number of transactions that the gateway had applied when it responded to the client, if known.
+    /// The logical time of the response to the client, if known: the number of transactions that the gateway had
+    /// applied by then.
     pub responded: Option<Sequence>,
-    /// The log position at which each consumed output was created. The list follows the transaction's inputs or, for a
-    /// command, the outputs that the ledger selected.
+    /// The log position at which each consumed output was created, in the order of the transaction's inputs. For a
+    /// command, the inputs are the outputs that the ledger selected.
     pub created_at: Vec<Sequence>,
     /// The outputs that a command consumed. Empty for other transactions, which list their inputs explicitly.
     pub selected_inputs: Vec<(Origin, Contract)>,
 }
 
-/// A node's claims about one batch.
+/// The unverified data that a node reports about one batch: its head, transactions and outcomes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BatchClaims {
     /// The head after the batch.
     pub head: Head,
-    /// The claims about each of the batch's transactions, in log order.
+    /// The data that the node reports for each of the batch's transactions, in log order.
     pub transactions: Vec<TransactionClaims>,
     /// All members of each atomic group that was submitted in the batch.
     pub groups: Vec<Vec<TransactionId>>,
@@ -63,7 +64,7 @@ pub enum TestimonyFault {
     /// The bundle is not valid.
     #[error(transparent)]
     Bundle(#[from] BundleFault),
-    /// The outcome at this log position refers to a bundle member that is missing or is a different transaction.
+    /// The outcome at this log position refers to a transaction that is not at the stated index in the batch's bundle.
     #[error("the outcome at place {0} has no transaction in the bundle")]
     Member(Sequence),
     /// The consumed outputs that the record lists do not match the inputs of its committed transactions.
@@ -72,8 +73,8 @@ pub enum TestimonyFault {
 }
 
 impl BatchClaims {
-    /// Extracts the claims from a node's batch record. Batch records contain no response times, so `responded` is
-    /// `None`.
+    /// Decodes the transactions and reported outcomes in a node's batch record. Each transaction's `response_stamp` is
+    /// `None`, because batch records do not say when clients received their responses.
     ///
     /// # Errors
     /// The parts of the record are inconsistent with each other.
@@ -104,7 +105,7 @@ impl BatchClaims {
         if creators.next().is_some() || commands.next().is_some() {
             return Err(TestimonyFault::Consumed);
         }
-        // A submission with a member that cannot be decoded was never sequenced, so it is skipped.
+        // Skip any submission that contains an undecodable transaction, because such a submission was never sequenced.
         let submissions = bundle.iter().flat_map(|(_, layout)| layout.submissions());
         let groups = submissions.filter(|submission| submission.members.len() > 1).filter_map(|submission| {
             submission.members.clone().map(|member| Some(decode(member)?.id())).collect::<Option<Vec<_>>>()
@@ -147,9 +148,10 @@ fn consumed_outputs<'a>(
     }
 }
 
-/// The maximum number of transactions in a chunk. Larger chunks need more solver time per transaction (measured with
-/// contention), and smaller chunks repeat the frontiers more often. A larger batch is split into chunks of about equal
-/// size.
+/// The maximum number of transactions in a chunk. A larger batch is split into chunks of about equal size.
+///
+/// The value is a trade-off: on contended workloads, larger chunks need more solver time per transaction, while smaller
+/// chunks add overhead for their frontiers.
 pub const CHUNK_TRANSACTIONS_MAX: usize = 200;
 
 /// Builds the evidence chunks of a batch, which must be the next batch that `replay` expects.
@@ -234,14 +236,15 @@ struct Collector<'a> {
     change: Option<ConfigurationChange>,
     state: &'a ReplayState,
     identity: (ledger::ClusterId, u16),
-    /// The states of outputs that follow from the outcomes in earlier chunks.
+    /// The status of each output that earlier chunks of this batch touched, according to the outcomes that the node
+    /// reported.
     fates: IdMap<OutputId, Fate>,
     frontier: Frontier,
     log: merkle::MerkleFrontier,
 }
 
-/// A transaction's indexes into the chunk's list of touched outputs. `declared` holds the `input_count` inputs,
-/// followed by the reference inputs.
+/// The indexes, in the chunk's list of touched outputs, of the outputs that one transaction reads and creates. The
+/// first `input_count` read outputs are inputs, and the rest are reference inputs.
 #[derive(Default)]
 struct CollectedSlots {
     declared: Vec<usize>,
@@ -249,7 +252,7 @@ struct CollectedSlots {
     created: Vec<usize>,
 }
 
-/// The list of outputs that a chunk touches, while the chunk is being built.
+/// A builder for the list of outputs that a chunk consumes, references or creates.
 struct TouchedOutputs {
     touched: Vec<Touched>,
     by_id: IdMap<OutputId, usize>,
@@ -319,9 +322,9 @@ impl Collector<'_> {
         }
     }
 
-    /// Adds the outputs that a transaction consumes, references and creates to the list. For a command, the inputs are
-    /// those that the node claims to have selected. `prior_states` yields the state of each explicitly declared input
-    /// and reference, in order.
+    /// Adds the outputs that a transaction consumes, references and creates to `listing`, and returns their indexes.
+    /// For a command, the inputs are the outputs that the node reports as selected. `prior_states` yields the state of
+    /// each explicitly declared input and reference, in order.
     fn collect_slots(
         &self,
         claims: &TransactionClaims,
@@ -403,7 +406,8 @@ impl Collector<'_> {
         unspent
     }
 
-    /// Returns the full member list of each atomic group that is only partly sequenced among these transactions.
+    /// Finds the atomic groups of which only some members are among `transactions`, and returns each such group's full
+    /// member list.
     fn partly_sequenced_groups(&self, transactions: &[TransactionClaims]) -> Vec<Vec<TransactionId>> {
         if self.groups.is_empty() {
             return Vec::new();
@@ -419,8 +423,9 @@ impl Collector<'_> {
     }
 }
 
-/// Returns the observations that the node's claims imply: the log positions that created the consumed outputs, and the
-/// evidence of rejections.
+/// Returns the state that a transaction observed for each input and reference input, as implied by its reported
+/// outcome. A commit implies that the inputs were unspent, and a rejection may identify a spent or unknown input. All
+/// other elements are `None`.
 fn observations(claims: &TransactionClaims, inputs: usize, declared_count: usize) -> Vec<Option<Fate>> {
     let observation = |position: usize| match &claims.record.outcome {
         RecordedOutcome::Rejected(Rejection::InputSpent { input, winner, .. }) if usize::from(*input) == position => {
@@ -443,7 +448,8 @@ impl TouchedOutputs {
         Self { touched: Vec::with_capacity(outputs), by_id }
     }
 
-    /// Lists an output whose identifier and state before the batch are known.
+    /// Adds an output to the list unless it is already present, and returns its index. `prior_state` is the output's
+    /// state before the batch.
     fn add(
         &mut self,
         collector: &Collector<'_>,
@@ -465,7 +471,8 @@ impl TouchedOutputs {
         }
     }
 
-    /// Lists an output that a transaction of this chunk creates. It did not exist before.
+    /// Adds a newly created output to the list, with "absent" as its state before the batch. Returns the output's
+    /// index.
     fn create(&mut self, collector: &Collector<'_>, ids: &[OutputId], origin: &Origin, contract: &Contract) -> usize {
         let id = ids.get(usize::from(origin.index)).copied().unwrap_or_else(|| origin.output_id(contract));
         self.add(collector, (id, Fate::Absent), origin, contract)

@@ -1,4 +1,5 @@
-//! Locally built chunks, whose hashes need not be verified again. Only [`crate::collect`] constructs them.
+//! Evidence chunks that this process built itself, so that their hashes need not be verified again. Only the chunk
+//! builder in `collect.rs` constructs them.
 
 use ledger::merkle;
 

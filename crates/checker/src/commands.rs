@@ -9,18 +9,18 @@ use ledger::{
 
 use crate::counts::{check_count, to_u16};
 
-/// A position that a command can consume, or has consumed.
+/// A position (an output that holds an asset) with its id and origin, as a candidate input for a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HeldPosition {
     /// The output's id. Commands select their inputs in ascending id order.
     pub id: OutputId,
-    /// The output's origin.
+    /// The transaction that created the output, and the output's index in that transaction.
     pub origin: Origin,
     /// The position's asset, owner and quantity.
     pub position: Position,
 }
 
-/// The payments of a command. A transfer is a single leg.
+/// Returns the payments (legs) that a command makes. A transfer command has exactly one leg.
 #[must_use]
 pub fn legs(command: &Command) -> Vec<Leg> {
     match command {
@@ -31,7 +31,7 @@ pub fn legs(command: &Command) -> Vec<Leg> {
     }
 }
 
-/// The amount that each payer needs in each asset, ascending by payer and asset.
+/// Returns the total amount that each payer must fund for a command, keyed by payer and asset.
 ///
 /// # Errors
 /// If a sum does not fit in 128 bits.
@@ -64,7 +64,7 @@ pub(crate) fn validate(command: &Command, signers: &[Party], limits: &Limits) ->
 /// amount. `next` returns the first unspent, positive position of an owner and asset after the given id.
 ///
 /// # Errors
-/// If the positions do not cover the command, or it would need more than a command may consume.
+/// If a payer has insufficient funds, or the command would exceed the limit on its number of inputs.
 pub fn select_inputs(
     command: &Command,
     limits: &Limits,
@@ -90,8 +90,8 @@ pub fn select_inputs(
     Ok(chosen)
 }
 
-/// The outputs that a command creates: a position per leg, in the order of the legs, then each payer's change, ascending
-/// by payer and asset. `None` if the consumed positions do not cover the command.
+/// Returns the outputs that a command creates. One position per leg comes first, in leg order, followed by the payers'
+/// change outputs, sorted by payer and asset. Returns `None` if the consumed positions are insufficient.
 #[must_use]
 pub fn created_outputs(command: &Command, consumed: &[Position]) -> Option<Vec<Contract>> {
     let position = |owner, asset, quantity| Contract::Position(Position { asset, owner, quantity });
@@ -113,7 +113,7 @@ pub fn created_outputs(command: &Command, consumed: &[Position]) -> Option<Vec<C
     Some(created)
 }
 
-/// The origin and content of each output that a transaction creates.
+/// Pairs each of a transaction's outputs with its origin, which is the transaction `id` and the output's index.
 pub fn with_origins<'a>(
     id: TransactionId,
     contracts: &'a [Contract],

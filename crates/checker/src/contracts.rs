@@ -1,5 +1,5 @@
-//! Compact storage for the contracts of unspent outputs. Each party and asset is stored once, however many outputs
-//! refer to it.
+//! Compact storage for the contents (contracts) of unspent outputs: positions, grants and allocations. Each party and
+//! asset is stored once, however many outputs refer to it.
 
 use std::hash::Hash;
 
@@ -133,8 +133,8 @@ impl Contracts {
         self.inline_fields_match(slot, contract) && self.interned_fields_match(slot, contract)
     }
 
-    /// Returns whether the interned parties and asset in `slot` match `contract`. Call it only if
-    /// [`Self::inline_fields_match`] holds.
+    /// Returns whether the interned parties and asset of the contract in `slot` match `contract`. Call this method only
+    /// after [`Self::inline_fields_match`] has returned true.
     pub(crate) fn interned_fields_match(&self, slot: ContractSlot, contract: &Contract) -> bool {
         let asset_and_party_match = |asset: u32, expected_asset: &AssetType, party: u32, expected_party: &Party| {
             self.assets.get(asset) == Some(expected_asset) && self.parties.get(party) == Some(expected_party)
@@ -180,7 +180,8 @@ impl Contracts {
     }
 }
 
-/// Assigns compact numbers to values (parties or assets). A value is retained as long as a contract refers to it.
+/// Stores each distinct value (a party or an asset) once, and identifies it by a 32-bit index. Values are
+/// reference-counted, and are removed when no contract refers to them.
 #[derive(Debug, Clone)]
 struct Interner<T> {
     numbers: IdMap<T, u32>,
@@ -193,7 +194,7 @@ impl<T: Copy + Eq + Hash> Interner<T> {
         Self { numbers: IdMap::with_hasher(NameHashing::with_seed(seed)), values: Slab::default() }
     }
 
-    /// Returns the value's number, and increments its reference count.
+    /// Returns the index of `value`, inserting the value if it is new, and increments its reference count.
     fn intern(&mut self, value: &T) -> u32 {
         let values = &mut self.values;
         let number = *self.numbers.entry(*value).or_insert_with(|| values.insert((*value, 0)));

@@ -14,7 +14,7 @@ pub(crate) fn to_u64(length: usize) -> u64 {
     u64::try_from(length).unwrap_or(u64::MAX)
 }
 
-/// Converts an index, which the limits keep below 2^16.
+/// Converts an index to `u16`, saturating on overflow. The protocol's limits ensure that valid indexes always fit.
 pub(crate) fn to_u16(position: usize) -> u16 {
     u16::try_from(position).unwrap_or(u16::MAX)
 }

@@ -50,7 +50,7 @@ impl Fate {
 pub struct Touched {
     /// The output's identifier.
     pub id: OutputId,
-    /// The output's origin.
+    /// The transaction that creates the output, and the output's index in that transaction.
     pub origin: Origin,
     /// The output's content.
     pub contract: Contract,
@@ -60,48 +60,53 @@ pub struct Touched {
     pub after: Fate,
 }
 
-/// The signing policies that a chunk reads and writes. Each authorisation and change names the policy that it claims to have read.
+/// The signing policies that a chunk's transactions read and write. Each authorisation and policy change specifies the
+/// policy that it relies on, and is checked against this evidence.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 #[non_exhaustive]
 pub struct PolicyEvidence {
-    /// The recovery clock at the frontier before the chunk, in milliseconds.
+    /// The value of the recovery clock (which measures key recovery delays) before the chunk, in milliseconds.
     pub clock_before_ms: u64,
-    /// Every signer and every party whose policy changes, including those without a policy.
+    /// The policy states of every party that signs a transaction or changes its policy in the chunk. Signers without a
+    /// policy are listed too.
     pub parties: BTreeMap<Party, TouchedPolicy>,
 }
 
-/// The policy states of one party during a chunk.
+/// One party's signing policy before an evidence chunk, and after each policy change in that chunk.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 #[non_exhaustive]
 pub struct TouchedPolicy {
-    /// The state before the chunk; `None` if the party has no policy.
+    /// The party's signing policy state before the chunk, or `None` if the party had no policy.
     pub before: Option<Box<PolicyState>>,
-    /// The state after each of the party's changes in the chunk.
+    /// The party's signing policy state after each of its policy changes in the chunk, in log order.
     pub written: Vec<PolicyState>,
 }
 
 impl TouchedPolicy {
-    /// The state after the chunk.
+    /// Returns the party's signing policy state at the end of the chunk, or `None` if the party has no policy.
     #[must_use]
     pub fn after(&self) -> Option<&PolicyState> {
         self.written.last().or(self.before.as_deref())
     }
 }
 
-/// One sequenced transaction, with the ledger's claims about it.
+/// One sequenced transaction in an evidence chunk, with the outcome and input states that the ledger reports for it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     /// The transaction's log position.
     pub sequence: Sequence,
     /// The transaction, decoded from the bytes in the log.
     pub received: ReceivedTransaction,
-    /// The claimed outcome.
+    /// The transaction's outcome as reported by the ledger, not yet verified.
     pub outcome: RecordedOutcome,
-    /// The observed state of each input (for a command, each selected output), then of each reference input, at the
-    /// transaction's log position. The states include the effects of earlier members of the same atomic group, up to
-    /// the member that failed. An element is `None` if no state is claimed.
+    /// The state that the transaction observed for each input, and then for each reference input. An element is `None`
+    /// if the ledger reports no state.
+    ///
+    /// A command's inputs are the outputs that the ledger selected. In an atomic group, the states include the effects
+    /// of earlier members, up to the member that failed.
     pub observations: Vec<Option<Fate>>,
-    /// The Merkle root at the log size that the transaction's `seen_head` states, if a batch ended at that size.
+    /// The log's Merkle root at the size given in the transaction's `seen_head`. `None` if the transaction has no
+    /// `seen_head`, or no batch ended at that size.
     pub observed_root: Option<Hash>,
     /// The number of transactions that the gateway had applied when this transaction arrived.
     pub invoked: Sequence,
@@ -116,7 +121,7 @@ impl Entry {
         self.received.id()
     }
 
-    /// The outcome record that this entry claims.
+    /// Builds the outcome record for this entry's transaction, using the batch's `log_time`.
     #[must_use]
     pub fn record(&self, log_time: LogTime) -> OutcomeRecord {
         OutcomeRecord {
@@ -137,11 +142,12 @@ impl Entry {
     }
 }
 
-/// Buffer capacities that fit the canonical encoding of nearly every outcome record and touched output.
+/// The initial buffer capacity for encoding an outcome record, in bytes. Nearly every record fits without reallocation.
 const RECORD_BYTES: usize = 192;
 const TOUCHED_BYTES: usize = 256;
 
-/// Consecutive transactions of one batch, with all the ledger's claims about them.
+/// The unit of evidence: consecutive transactions of one batch, with their reported outcomes and the ledger state
+/// before and after them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Chunk {
     /// The ledger that the evidence is from.
@@ -152,24 +158,25 @@ pub struct Chunk {
     pub batch: u64,
     /// The batch's log time.
     pub log_time: LogTime,
-    /// The frontier before the chunk.
+    /// The summary of the ledger's state (frontier) before the chunk's first transaction.
     pub before: Frontier,
-    /// The right edge of the Merkle log before the chunk.
+    /// The right edge of the Merkle tree before the chunk: the hashes needed to append the chunk's outcomes and compute
+    /// the new root.
     pub log: merkle::MerkleFrontier,
     /// The chunk's transactions, in log order.
     pub entries: Vec<Entry>,
     /// The full member list of each atomic group that could not commit because some of its members had already been
     /// sequenced.
     pub barred: Vec<Vec<TransactionId>>,
-    /// Every output that the transactions refer to, sorted by first mention.
+    /// Every output that the chunk's transactions consume, reference or create, in order of first appearance.
     pub touched: Vec<Touched>,
     /// The configuration change, if the batch is a configuration change rather than a bundle.
     pub change: Option<ConfigurationChange>,
-    /// The frontier after the chunk.
+    /// The summary of the ledger's state (frontier) after the chunk's last transaction.
     pub after: Frontier,
     /// The signing policies that the transactions read and write; `None` before protocol 11.
     pub policies: Option<PolicyEvidence>,
-    /// The batch's head, if the chunk ends its batch.
+    /// The ledger head after the batch, or `None` unless this is the batch's last chunk.
     pub head: Option<Head>,
 }
 
@@ -209,16 +216,17 @@ impl Chunk {
     }
 }
 
-/// Finds a chunk's touched outputs by origin and content, as transactions name them.
+/// An index of the outputs that a chunk consumes, references or creates. Outputs are looked up by origin and content,
+/// which is how transactions identify their inputs.
 #[derive(Debug)]
 pub struct TouchedIndex<'a> {
     touched: &'a [Touched],
     by_origin: IdMap<Origin, usize>,
-    /// Additional outputs that claim an origin that is already in `by_origin`. At most one output per origin can really
-    /// exist.
+    /// The indexes of outputs that have the same origin as an output in `by_origin`, but different content. At most one
+    /// output per origin can really exist.
     origin_collisions: IdMap<(Origin, &'a Contract), usize>,
-    /// The index after the most recently found output. Outputs are sorted by first mention, so the next lookup usually
-    /// hits this index.
+    /// The index that follows the most recently found output. The next lookup tries this index first, because outputs
+    /// are listed in the order in which transactions use them.
     next_hint: Cell<usize>,
 }
 
@@ -226,7 +234,7 @@ impl<'a> TouchedIndex<'a> {
     /// Builds an index of a chunk's touched outputs.
     ///
     /// # Errors
-    /// If an output is listed twice: the position of the second entry.
+    /// If an output is listed twice. The error is the index of the duplicate.
     pub fn new(touched: &'a [Touched]) -> Result<Self, usize> {
         let mut by_origin = IdMap::with_capacity_and_hasher(touched.len(), NameHashing::default());
         let (mut origin_collisions, mut other_ids) = (IdMap::default(), IdMap::default());
@@ -245,7 +253,7 @@ impl<'a> TouchedIndex<'a> {
         Ok(Self { touched, by_origin, origin_collisions, next_hint: Cell::new(0) })
     }
 
-    /// The position in the list of the output with this origin and content.
+    /// Returns the index of the touched output that has this origin and content, if any.
     #[must_use]
     pub fn find(&self, origin: &Origin, contract: &Contract) -> Option<usize> {
         let is_match = |position: &usize| {
@@ -262,8 +270,9 @@ impl<'a> TouchedIndex<'a> {
     }
 }
 
-/// Introduces the policy evidence. A chunk without any has the 0 or 1 of its optional head here, and so keeps the encoding
-/// that earlier attestations cover.
+/// The tag byte that precedes the policy evidence in an encoded chunk. A chunk without policy evidence omits the tag,
+/// and continues with the `Option` tag (0 or 1) of its head. This preserves the encoding that older attestations
+/// hashed.
 const POLICIES_TAG: u8 = 2;
 
 impl BorshSerialize for Chunk {
@@ -317,11 +326,12 @@ impl BorshDeserialize for Chunk {
     }
 }
 
-// Only the transaction's bytes are written. Its identifier is computed from them again.
+// The encoding omits the transaction's id, which is recomputed from the transaction's bytes when the entry is decoded.
 impl BorshSerialize for Entry {
     fn serialize<W: Write>(&self, writer: &mut W) -> io::Result<()> {
         self.sequence.serialize(writer)?;
-        // encoded like a list of bytes, without building one
+        // Write the transaction with a length prefix, which matches the encoding of a `Vec<u8>` without allocating a
+        // vector.
         u32::try_from(self.received.encoded_bytes()).map_err(io::Error::other)?.serialize(writer)?;
         self.received.serialize(writer)?;
         self.outcome.serialize(writer)?;

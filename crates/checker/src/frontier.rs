@@ -1,4 +1,4 @@
-//! Frontiers: the boundaries between chunks.
+//! Defines [`Frontier`], a summary of the ledger's state at the boundary between two evidence chunks.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use ledger::digest::UnspentDigest;
@@ -8,17 +8,17 @@ use ledger::{Hash, Head, LogTime, Sequence};
 /// Whether a frontier is at the end of a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub enum Standing {
-    /// The last batch is complete.
+    /// The frontier is at the end of a complete batch.
     BetweenBatches,
-    /// The next batch has begun, and the rest of it follows at the same log time.
+    /// The frontier is in the middle of a batch. The batch's remaining chunks follow with the same log time.
     InsideBatch,
 }
 
-/// The state of the ledger between two chunks, in a few bytes. A history is proved if every chunk is proved and begins at
-/// the frontier where the one before it ended.
+/// A compact summary of the ledger's state between two chunks. A history is proved if every chunk is proved, and each
+/// chunk begins at the frontier where the previous chunk ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub struct Frontier {
-    /// The last complete batch; 0 before the first.
+    /// The number of the last complete batch, or 0 if no batch is complete yet.
     pub batch: u64,
     /// Whether this frontier is between two batches or in the middle of a batch.
     pub standing: Standing,
@@ -26,12 +26,13 @@ pub struct Frontier {
     pub next: Sequence,
     /// Root of the Merkle log of all earlier outcomes.
     pub log_root: Hash,
-    /// The UTXO set digest. An attacker can make digests collide, so only the replay authenticates states.
+    /// The digest of the UTXO set. The digest is not collision-resistant, so a state can be authenticated only by
+    /// replaying the log.
     pub unspent: UnspentDigest,
-    /// The highest invocation stamp so far, as a log position. A transaction whose response preceded this stamp must
-    /// not appear later in the log.
+    /// The highest stamp (logical submission time) of all transactions so far. A later transaction violates real-time
+    /// order if its client received the response before this time.
     pub real_time: Sequence,
-    /// Log time of the last chunk's batch.
+    /// The log time of the batch that contains the most recent chunk.
     pub log_time: LogTime,
     /// Epoch of the replicated configuration.
     pub epoch: u64,
@@ -53,7 +54,7 @@ impl Frontier {
         }
     }
 
-    /// Whether a batch's head matches this frontier, which has to be the one after that batch.
+    /// Returns whether this frontier is at the end of a batch and describes the same ledger state as `head`.
     #[must_use]
     pub fn agrees_with(&self, head: &Head) -> bool {
         self.standing == Standing::BetweenBatches

@@ -1,7 +1,8 @@
 //! Fast hash maps keyed by identifiers, such as those of outputs, parties and assets.
 //!
-//! Clients can search for identifiers that collide in one bucket, so the owner of a long-lived map seeds it. Per-chunk
-//! maps use a fixed seed: a chunk's size is bounded, so collisions delay its check by a few milliseconds at worst.
+//! Long-lived maps take a seed from their owner to prevent hash flooding, because clients could otherwise search for
+//! colliding identifiers. Per-chunk maps use a fixed seed: a chunk's size is bounded, so collisions delay its check by
+//! a few milliseconds at worst.
 
 use std::collections::HashMap;
 

@@ -1,8 +1,8 @@
 //! The independent checker: decides whether a ledger's claimed outcomes are those of one serial execution.
 //!
 //! ```text
-//! records of a node ─► collect (claims, nothing judged) ─► Chunk ─► Replay (rules, signatures, serial rule) ─► composed
-//!                                                            └────► prover (the same claims, judged by Z3)
+//! records of a node ─► collect (still unchecked claims) ─► Chunk ─► Replay (rules, signatures, serial rule) ─► composed
+//!                                                            └────► prover (the same claims, checked by Z3)
 //! verdict and statistics ─► Attestation (signed, chained) ─► verified with the chunks alone, without Z3
 //! ```
 //! The input is evidence ([`Chunk`]): transactions in log order, claimed outcomes, observations, stamps, the claimed
@@ -10,12 +10,13 @@
 //! and attestations that anyone can verify in linear time.
 //!
 //! Invariants:
-//! 1. Only the ledger's data types, encodings, hashes, Merkle log and signatures are used, never its own checks and
-//!    application. So no single wrong line can make a rule wrong in both places.
-//! 2. A chunk that is not accepted changes nothing: the replay stays where it is.
-//! 3. A claim that cannot be decided (about an output from before the snapshot, say) is inconclusive, never accepted.
+//! 1. The checker reuses only the ledger's data types, encodings, hashes, Merkle log and signatures, never its
+//!    validation or execution code. A single bug therefore cannot break a rule in both implementations.
+//! 2. A chunk that is not accepted leaves the replay unchanged.
+//! 3. If a reported outcome cannot be checked, for example because it concerns an output from before the snapshot, the
+//!    result is inconclusive and the chunk is not accepted.
 //!
-//! Deliberately absent: solvers, I/O, clocks, threads.
+//! This crate deliberately contains no solvers, I/O, clocks or threads.
 #![warn(clippy::missing_errors_doc)]
 #![deny(clippy::arithmetic_side_effects, clippy::indexing_slicing, clippy::float_arithmetic)]
 
@@ -50,6 +51,8 @@ pub use frontier::Frontier;
 pub use replay::Replay;
 pub use verdict::{Counterexample, Finding, Invariant, Verdict};
 
-/// The version of the serial rule and of the evidence's encoding. Attestations contain it. From version 2 on, a replay
-/// verifies the signatures of transactions. Version 3 adds signing policies. Before protocol 11, the evidence is that of version 1.
+/// The version of the checker's execution rules and evidence encoding, which is recorded in every attestation.
+///
+/// Version 2 added the verification of transaction signatures, and version 3 added signing policies. Evidence from
+/// before protocol 11 is still encoded as in version 1.
 pub const CHECKER_VERSION: u16 = 3;

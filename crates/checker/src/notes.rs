@@ -50,7 +50,7 @@ fn may_attach_reference(party: &Party, target: ReferenceTarget, intent: &Intent)
     legs.iter().any(|leg| [leg.payer, leg.receiver].contains(party))
 }
 
-/// Receiver, asset and quantity of each payment that has a reference.
+/// Returns the receiver, asset and quantity of each payment output that a note labels with a reference.
 pub(crate) fn payments(notes: &[Note], movements: &Movements) -> impl Iterator<Item = (Party, AssetType, Quantity)> {
     notes.iter().filter_map(|note| match note {
         Note::Reference { target: ReferenceTarget::Payment(output), .. } => payment_at(movements, *output),

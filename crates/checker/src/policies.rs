@@ -1,8 +1,8 @@
-//! Signing policies in a replay: the table of all policies, and the evidence of those that a chunk reads.
+//! Tracks every party's signing policy during a replay, and builds and checks the policy evidence in each chunk.
 //!
-//! Heads do not commit to policies, so a checkpoint's table is verified only through the evidence of later batches. The
-//! evidence therefore also lists absent policies. Policies never depend on UTXO outcomes, so they are checked in a
-//! separate phase.
+//! Heads do not commit to policies, so the policies in a checkpoint can be verified only against the evidence of later
+//! batches. The evidence therefore also lists signers that have no policy. Policies never depend on UTXO outcomes, so
+//! they are checked in a separate phase.
 
 mod authority;
 
@@ -19,22 +19,25 @@ use crate::verdict::{Counterexample, Finding, Invariant};
 
 pub(crate) use authority::is_valid;
 
-/// The maximum amount by which the recovery clock advances between two batches, in milliseconds.
+/// The maximum advance of the recovery clock (which measures key recovery delays) per batch, in milliseconds. The cap
+/// prevents a jump in log time from skipping a long delay.
 const CLOCK_STEP_MS_MAX: u64 = 3_600_000;
 
-/// All signing policies of a ledger, and its recovery clock. A party that is not in the table has no policy.
+/// Every party's signing policy, together with the clock that measures key recovery delays. Parties without a policy
+/// have no entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ReplayedPolicies {
     clock_ms: u64,
     states: BTreeMap<Party, EncodedPolicy>,
 }
 
-/// The canonical bytes of a [`PolicyState`], which take much less memory than its sets of keys.
+/// A [`PolicyState`] stored as its canonical bytes, which take much less memory than the decoded sets of keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct EncodedPolicy(Box<[u8]>);
 
 impl ReplayedPolicies {
-    /// The table of a ledger that has exactly these policies, and this recovery clock in milliseconds.
+    /// Creates a policy table from each party's policy state, and from the reading in milliseconds of the clock that
+    /// measures key recovery delays.
     pub fn new(clock_ms: u64, states: impl IntoIterator<Item = (Party, PolicyState)>) -> Self {
         Self {
             clock_ms,
@@ -42,13 +45,13 @@ impl ReplayedPolicies {
         }
     }
 
-    /// The recovery clock, in milliseconds.
+    /// Returns the reading of the clock that measures key recovery delays, in milliseconds.
     #[must_use]
     pub const fn clock_ms(&self) -> u64 {
         self.clock_ms
     }
 
-    /// The parties that have a policy, in ascending order.
+    /// Returns each party that has a signing policy, with its policy state, sorted by party.
     pub fn states(&self) -> impl Iterator<Item = (Party, PolicyState)> {
         self.states.iter().map(|(party, encoded)| (*party, encoded.decode()))
     }
@@ -57,7 +60,8 @@ impl ReplayedPolicies {
         self.states.get(party).map(|encoded| Box::new(encoded.decode()))
     }
 
-    /// Checks that a chunk's evidence starts from this table.
+    /// Checks that the initial signing policies and clock reading in a chunk's evidence match the replay's current
+    /// state.
     pub(crate) fn check_pre_state(&self, evidence: &PolicyEvidence) -> Result<(), Finding> {
         let mismatch = |message: String| Err(Counterexample::new(Invariant::PreState, message).into());
         if evidence.clock_before_ms != self.clock_ms {
@@ -72,7 +76,7 @@ impl ReplayedPolicies {
         }
     }
 
-    /// Applies a chunk's policy changes and advances the recovery clock.
+    /// Applies a chunk's signing policy changes, and advances the clock that measures key recovery delays.
     pub(crate) fn apply(&mut self, chunk: &Chunk) {
         let Some(evidence) = &chunk.policies else { return };
         self.clock_ms = BatchTime::for_chunk(chunk, evidence.clock_before_ms).clock_ms;
@@ -82,7 +86,8 @@ impl ReplayedPolicies {
     }
 }
 
-/// The log time and the recovery clock at which a chunk's transactions execute.
+/// The time at which a batch's transactions execute, both as log time and on the clock that measures key recovery
+/// delays.
 #[derive(Clone, Copy)]
 struct BatchTime {
     log_time: LogTime,
@@ -90,17 +95,20 @@ struct BatchTime {
 }
 
 impl BatchTime {
-    /// Only the first chunk of a batch advances the recovery clock, because the later ones start at the batch's log time.
+    /// Computes the time at which `chunk` executes. The clock for key recovery delays advances by the elapsed log time,
+    /// up to a cap. Only the first chunk of a batch advances that clock, because later chunks have the same log time.
     fn for_chunk(chunk: &Chunk, clock_before_ms: u64) -> Self {
         let gap_ms = chunk.log_time.unix_millis().saturating_sub(chunk.before.log_time.unix_millis());
         Self { log_time: chunk.log_time, clock_ms: clock_before_ms.saturating_add(gap_ms.min(CLOCK_STEP_MS_MAX)) }
     }
 }
 
-/// Makes the policy evidence for the chunks of one batch. It assumes that every change applies, and checks nothing.
+/// Builds the signing policy evidence for the chunks of one batch. Every policy change is assumed to be valid, and is
+/// checked later by the replay.
 pub(crate) struct PolicyCollector<'a> {
     before: &'a ReplayedPolicies,
-    /// The clock after the batch's earlier chunks, and the policies that they changed.
+    /// The signing policies that earlier chunks of this batch changed, and the clock for key recovery delays after
+    /// those chunks.
     changed: ReplayedPolicies,
 }
 
@@ -132,7 +140,8 @@ impl<'a> PolicyCollector<'a> {
     }
 }
 
-/// Checks a chunk's authorisations and policy changes in log order, starting from the policies that its evidence lists.
+/// Checks, in log order, that each transaction and policy change in a chunk is authorised by the signing policies in
+/// force. The initial policies are taken from the chunk's evidence.
 pub(crate) fn check(chunk: &Chunk) -> Result<(), Finding> {
     let Some(evidence) = &chunk.policies else {
         return match chunk.entries.iter().find(|entry| entry.received.uses_policies()) {
@@ -158,7 +167,7 @@ pub(crate) fn check(chunk: &Chunk) -> Result<(), Finding> {
 struct PolicyChecker<'a> {
     evidence: &'a PolicyEvidence,
     time: BatchTime,
-    /// The number of each party's changes that have been checked.
+    /// For each party, the number of its policy changes in the chunk that have been checked so far.
     checked_changes: BTreeMap<Party, usize>,
 }
 
@@ -178,7 +187,7 @@ impl<'a> PolicyChecker<'a> {
     }
 
     fn check_signers(&self, entry: &Entry) -> Result<(), Counterexample> {
-        // the stateless rules require one authorisation for each signer
+        // The zip skips no signer, because stateless validation requires exactly one authorisation per signer.
         for (party, authorization) in
             entry.received.transaction().body.signers.iter().zip(entry.received.authorizations())
         {

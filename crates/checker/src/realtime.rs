@@ -8,10 +8,10 @@ use ledger::{Sequence, TransactionId};
 
 use crate::verdict::{Counterexample, Invariant};
 
-/// A transaction's log position, with its invocation and response stamps.
+/// A transaction's log position, with the logical times (stamps) of its submission and of the response to the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StampedTransaction {
-    /// The transaction that these stamps belong to.
+    /// The transaction's id.
     pub id: TransactionId,
     /// The transaction's log position.
     pub sequence: Sequence,
@@ -21,12 +21,12 @@ pub struct StampedTransaction {
     pub responded: Option<Sequence>,
 }
 
-/// Checks the stamps of transactions in log order. `before` is the highest invocation stamp of all earlier
-/// transactions. Returns the new highest invocation stamp.
+/// Checks that the log order of `transactions` is consistent with the real-time order given by their stamps. `before`
+/// is the highest invocation stamp of all earlier transactions. Returns the new highest invocation stamp.
 ///
 /// # Errors
-/// Reports the first transaction that was sequenced before its invocation, or whose response preceded either its own
-/// sequencing or the invocation of a transaction that is earlier in the log.
+/// Reports the first transaction that violates real-time order. A transaction must be sequenced between its invocation
+/// and its response. Its response must also not precede the invocation of any transaction that is earlier in the log.
 pub fn scan(
     before: Sequence,
     transactions: impl Iterator<Item = StampedTransaction>,

@@ -1,4 +1,5 @@
-//! The replay, which re-executes chunks serially and accepts a chunk only if all of its claims are correct.
+//! The replay, which re-executes evidence chunks serially. A chunk is accepted only if all of its reported outcomes and
+//! states are correct.
 //!
 //! The replay scans the transactions once, with a map of the outputs that the chunk touches. For each transaction it
 //! checks, in this sequence: the validity period against log time, the head that the transaction signed, the expiry of
@@ -32,10 +33,10 @@ use crate::{governed, rules, signatures};
 
 use executor::ChunkExecutor;
 
-/// The result for a chunk that was accepted.
+/// The result of successfully replaying a chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Accepted {
-    /// The frontier after the chunk.
+    /// The summary of the ledger's state (frontier) after the accepted chunk.
     pub after: Frontier,
     /// Whether the chunk's initial state was assumed rather than verified. If so, the chunk is correct only if it
     /// really began in that state.
@@ -59,7 +60,7 @@ pub struct Replay {
 struct OpenBatch {
     /// The batch's first log position.
     first_position: Sequence,
-    /// The log time by which all of the batch's transactions so far have expired.
+    /// The latest expiry time (`valid_until`) of the batch's transactions so far.
     expired_by: LogTime,
 }
 
@@ -70,9 +71,10 @@ impl OpenBatch {
 }
 
 impl Replay {
-    /// Starts a replay from the empty ledger. Without an archive, memory grows with the retained history: about 110
-    /// bytes per transaction, 60 per settled set of terms and 40 per output. An unspent position takes 32 more bytes,
-    /// and an unspent allocation 80. `seed` seeds the hash maps, and should be unknown to clients.
+    /// Starts a replay from the empty ledger. `seed` randomises the hash maps, and should be unknown to clients.
+    ///
+    /// Without an archive, memory use grows with the retained history: about 110 bytes per transaction, 60 per settled
+    /// set of terms and 40 per output. An unspent position takes 32 more bytes, and an unspent allocation 80 more.
     #[must_use]
     pub fn genesis(cluster: ClusterId, group: u16, seed: u64) -> Self {
         let frontier = Frontier::genesis();
@@ -83,7 +85,8 @@ impl Replay {
         Self { cluster, group, frontier, log, state, retention, batch }
     }
 
-    /// Continues from a snapshot that the caller has authenticated (against signed heads, say).
+    /// Starts a replay from a snapshot. The caller must have authenticated the snapshot, for example against signed
+    /// heads.
     ///
     /// # Errors
     /// If the snapshot contradicts itself, or omits the signing policies.
@@ -104,8 +107,8 @@ impl Replay {
         Ok(Self { cluster, group, frontier, log, state, retention, batch })
     }
 
-    /// Starts a replay from the initial state that a chunk claims, without verifying that state. Any result is
-    /// conditional on the claim being true.
+    /// Starts a replay from the initial state listed in `chunk`, without verifying that state. The replay's results are
+    /// valid only if the listed state is correct.
     #[must_use]
     pub fn claimed(chunk: &Chunk) -> Self {
         Self {
@@ -119,9 +122,9 @@ impl Replay {
         }
     }
 
-    /// Attaches an empty archive, which limits the replay's memory to the unspent outputs plus about `recent_rows`
-    /// rows. Older rows move to the archive. Clones share the archive, so once one clone has advanced, the others must
-    /// not be used.
+    /// Attaches an empty on-disk archive for older history. Memory then holds only the unspent outputs and about
+    /// `recent_rows` recent history records. Clones of the replay share the archive, so once one clone has advanced,
+    /// the others must not be used.
     #[must_use]
     pub fn with_archive(self, archive: Arc<dyn Archive>, recent_rows: usize) -> Self {
         self.attach_archive(archive, recent_rows, false)
@@ -138,7 +141,7 @@ impl Replay {
         self
     }
 
-    /// Returns the archive, if any history has been moved to it.
+    /// Returns the replay's on-disk store of older history, or `None` if no history has been moved there.
     #[must_use]
     pub fn archive(&self) -> Option<&dyn Archive> {
         self.state.archive.as_ref().filter(|link| link.move_count > 0).map(|link| &*link.archive)
@@ -151,7 +154,7 @@ impl Replay {
         self.state.archive.as_ref().filter(|link| link.move_count > 0).map(|link| Arc::clone(&link.archive))
     }
 
-    /// Returns a counter that increases whenever facts move to the archive.
+    /// Returns the number of times that the replay has flushed history from memory to its archive.
     #[must_use]
     pub fn archive_moves(&self) -> u64 {
         self.state.archive.as_ref().map_or(0, |link| link.move_count)
@@ -168,26 +171,27 @@ impl Replay {
         self.archive_fault().map_or(Ok(()), |fault| Err(Finding::Inconclusive(fault.to_owned())))
     }
 
-    /// The frontier that the replay has reached.
+    /// Returns the summary of the ledger's state (frontier) after the last chunk that the replay accepted.
     #[must_use]
     pub const fn frontier(&self) -> &Frontier {
         &self.frontier
     }
 
-    /// Returns the right edge of the Merkle log at the replay's frontier.
+    /// Returns the right edge of the Merkle tree of all replayed outcomes, which is the state needed to append further
+    /// outcomes.
     #[must_use]
     pub const fn log(&self) -> &merkle::MerkleFrontier {
         &self.log
     }
 
-    /// The ledger and its Raft group.
+    /// Returns the cluster id and the Raft group number of the ledger that is being replayed.
     #[must_use]
     pub const fn identity(&self) -> (ClusterId, u16) {
         (self.cluster, self.group)
     }
 
     /// Returns a snapshot from which [`Self::from_snapshot`] can resume. Returns `None` in the middle of a batch, or if
-    /// part of the history is archived, in which case use [`crate::copy::write`].
+    /// part of the history is archived. To save a replay with archived history, use [`crate::checkpoint::write`].
     #[must_use]
     pub fn snapshot(&self) -> Option<Snapshot> {
         if self.archive().is_some() { None } else { self.snapshot_of_memory() }
@@ -198,19 +202,20 @@ impl Replay {
         is_between_batches.then(|| self.state.snapshot(self.frontier, self.log.clone(), self.retention.clone()))
     }
 
-    /// Returns the first batch that the ledger retains at this frontier.
+    /// Returns the first batch that the ledger had not pruned as of the last replayed batch.
     #[must_use]
     pub fn first_kept_batch(&self) -> u64 {
         self.retention.first_batch()
     }
 
-    /// Returns whether the ledger is configured to prune history at this frontier.
+    /// Returns whether the ledger was configured to prune history as of the last replayed batch.
     #[must_use]
     pub fn forgets(&self) -> bool {
         self.keep_history_ms().is_some()
     }
 
-    /// The retention period of history at this frontier, in milliseconds. `None` if the ledger retains all history.
+    /// Returns the history retention period in milliseconds as of the last replayed batch, or `None` if the ledger
+    /// retains all history.
     #[must_use]
     pub const fn keep_history_ms(&self) -> Option<u64> {
         self.retention.keep_history_ms()
@@ -222,13 +227,14 @@ impl Replay {
         self.retention.governed()
     }
 
-    /// The signing policies at this frontier; `None` before protocol 11.
+    /// Returns all parties' signing policies in the replay's current state, or `None` before protocol 11.
     #[must_use]
     pub fn policies(&self) -> Option<&ReplayedPolicies> {
         self.state.policies()
     }
 
-    /// Returns the contracts of all unspent outputs. Unspent outputs are never archived.
+    /// Returns the content (position, grant or allocation) of every unspent output. Unspent outputs are always in
+    /// memory.
     pub fn live_contracts(&self) -> impl Iterator<Item = ledger::Contract> {
         self.state.unspent_contracts()
     }
@@ -243,15 +249,17 @@ impl Replay {
         &self.state
     }
 
-    /// Checks a chunk, and advances past it if every claim is correct and every signature is valid.
+    /// Re-executes a chunk, and advances the replay past the chunk if all reported outcomes and states are correct and
+    /// all signatures are valid.
     ///
     /// # Errors
-    /// Returns the first claim that is wrong or cannot be decided. The replay is left unchanged.
+    /// Returns the first part of the evidence that is wrong or cannot be checked. The replay is left unchanged.
     pub fn accept(&mut self, chunk: &Chunk) -> Result<Accepted, Finding> {
         self.accept_with(chunk, None).or_else(|finding| self.check_archive().and(Err(finding)))
     }
 
-    /// Like [`Self::accept`] for a chunk that this process collected, without computing its hashes again.
+    /// Checks and applies a chunk that this process built. Equivalent to [`Self::accept`], but faster, because the
+    /// chunk's hashes are not recomputed.
     ///
     /// # Errors
     /// Fails for the same reasons as [`Self::accept`].
@@ -425,7 +433,8 @@ impl Replay {
         policies::check(chunk)
     }
 
-    /// Checks that the claimed states before the chunk, and the log roots that transactions saw, are those of the replay.
+    /// Checks the chunk's evidence against the replay's own state: the initial state of each touched output, and the
+    /// Merkle root for each transaction's `seen_head`.
     fn check_prior_states(
         &self,
         chunk: &Chunk,
@@ -444,7 +453,7 @@ impl Replay {
                     return Err(violation(Invariant::Completeness, message).into());
                 }
                 (HistoryCoverage::Claimed, _) => continue,
-                // A transaction that is sequenced in this chunk cannot have created outputs before the chunk.
+                // The output must be absent before the chunk, because the transaction that creates it is in this chunk.
                 (_, OutputStatus::Unknown | OutputStatus::Fate(Fate::Absent))
                     if positions.contains_key(&output.origin.transaction) =>
                 {
@@ -555,7 +564,8 @@ impl Replay {
     }
 
     fn check_authority(&self, chunk: &Chunk, change: &ConfigurationChange) -> Result<(), Finding> {
-        // The governors are known only from earlier history, which a replay from a claimed state does not have.
+        // Skip the check if the protocol predates governors, or if the replay started from a chunk's unverified initial
+        // state and therefore does not know the governors.
         if self.state.protocol() < Protocol::GOVERNORS || self.state.history() == HistoryCoverage::Claimed {
             return Ok(());
         }

@@ -1,9 +1,9 @@
 //! Tracks how much history the ledger retains. The ledger behaves as if pruned history had never existed.
 //!
-//! The start of the retained history is derived once per batch, from the log and the retention period alone. It is
-//! always one of a few marked batch boundaries, and only a boundary before which every transaction has expired. A
-//! pruned transaction therefore cannot be sequenced again. From protocol 6, a leap in log time does not age the
-//! history.
+//! The start of the retained history is recomputed after each batch, from the log and the retention period alone. The
+//! start can move only to one of a few candidate batch boundaries, and only once every earlier transaction has expired.
+//! A pruned transaction therefore cannot be sequenced again. From protocol 6, a large jump in log time does not count
+//! towards the age of the history.
 //!
 //! From protocol 7, notes and settled terms outlast pruned history. They are retained indefinitely, or for their own
 //! retention period.
@@ -18,12 +18,12 @@ use ledger::protocol::Protocol;
 use ledger::setting::Setting;
 use ledger::{Limits, LogTime, Sequence};
 
-/// The number of intervals into which candidate pruning boundaries divide the retention period.
+/// The number of steps into which the retention period is divided. History is pruned one step at a time.
 const RETENTION_STEPS: u64 = 32;
-/// The maximum number of candidate pruning boundaries that are tracked.
+/// The maximum number of batch boundaries that are tracked as future pruning points.
 const BOUNDARIES_MAX: usize = 256;
-/// A gap between two pruning boundaries counts as a leap in log time if it exceeds both one hour and two retention
-/// steps.
+/// One hour in milliseconds. The time between two pruning points is treated as a clock jump if it exceeds both one hour
+/// and twice their normal spacing.
 const HOUR_MS: u64 = 3_600_000;
 
 /// The boundary between two consecutive batches.
@@ -33,7 +33,7 @@ struct BatchBoundary {
     next_position: Sequence,
     /// The log time of the first batch after the boundary.
     log_time: LogTime,
-    /// The log time by which every transaction before the boundary has expired.
+    /// The latest expiry time of all transactions before the boundary.
     expired_by: LogTime,
 }
 
@@ -47,7 +47,7 @@ pub struct ReplayedHistory {
     governed: Option<GovernedSettings>,
 }
 
-/// The suffix of the log that is retained under one retention period.
+/// A sliding window over the log that tracks which batches are still within a retention period.
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 struct RetentionWindow {
     retention_ms: Option<u64>,
@@ -57,7 +57,8 @@ struct RetentionWindow {
     expired_by: LogTime,
 }
 
-/// The retention state of notes and settled terms, used from protocol 7.
+/// Tracks how long references (notes) and settled terms are retained. From protocol 7, their retention is separate from
+/// that of other history.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 struct ReferenceRetention {
     first: Sequence,
@@ -104,13 +105,14 @@ impl ReplayedHistory {
         self.governed.as_ref()
     }
 
-    /// The retention period of history, if it is limited.
+    /// Returns the history retention period in milliseconds, or `None` if history is never pruned.
     pub(crate) const fn keep_history_ms(&self) -> Option<u64> {
         self.history.retention_ms
     }
 
-    /// Advances past a batch. `batch` holds the batch's number, first log position and log time. `expired_by` is the
-    /// log time by which all of its transactions have expired.
+    /// Updates the retained range of history after a batch, and applies any change to the retention periods. `batch`
+    /// contains the batch's number, first log position and log time. `latest_expiry` is the latest expiry time of the
+    /// batch's transactions.
     pub(crate) fn advance(
         &mut self,
         protocol: Protocol,
@@ -153,9 +155,9 @@ impl ReplayedHistory {
     }
 }
 
-// Before protocol 7, only the history window is encoded, so the first byte is 0 or 1. From protocol 7, the first byte
-// is 7, so that older binaries, which would prune references, cannot decode the value. With governors, the first byte
-// is 8.
+// The first byte identifies the format. Before protocol 7, only the history window is encoded, and the byte is 0 or 1.
+// From protocol 7 the byte is 7, or 8 on a ledger with governors. Older binaries, which would wrongly prune references,
+// cannot decode these newer formats.
 impl BorshSerialize for ReplayedHistory {
     fn serialize<W: Write>(&self, writer: &mut W) -> io::Result<()> {
         match (&self.references, &self.governed) {
@@ -220,8 +222,8 @@ impl RetentionWindow {
         self.start = self.boundaries.drain(..prunable_count).next_back().or(self.start);
     }
 
-    /// Returns the ages of the candidate boundaries in milliseconds, newest first. The latest leap in log time counts
-    /// as zero, and each earlier leap as one step.
+    /// Returns the age of each candidate pruning boundary in milliseconds, newest first. Large jumps in log time are
+    /// discounted: the latest jump adds nothing to the age, and each earlier jump adds `step`.
     fn ages(&self, now: LogTime, step: u64) -> Vec<u64> {
         let mut ages: Vec<u64> = Vec::new();
         let (mut later, mut leap_duration) = (now, 0);
@@ -239,7 +241,7 @@ impl RetentionWindow {
     }
 }
 
-/// The name of [`ReplayedHistory`] in release 0.1.0.
+/// A compatibility alias for [`ReplayedHistory`], which had this name in release 0.1.0.
 #[deprecated = "use `ReplayedHistory`"]
 pub type KeptHistory = ReplayedHistory;
 

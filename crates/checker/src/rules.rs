@@ -16,20 +16,21 @@ use ledger::{
 use crate::counts::{check_count, to_u16, to_u64};
 use crate::{commands, notes, policies, signatures};
 
-/// The data that the rules need besides the transaction.
+/// The ledger identity, limits and log time against which a transaction is validated.
 #[derive(Debug, Clone, Copy)]
 pub struct RuleContext<'a> {
     /// The cluster id that every transaction must carry.
     pub cluster: ClusterId,
     /// The ledger's Raft group.
     pub group: u16,
-    /// The limits of the protocol version.
+    /// The limits on a transaction's size, item counts and validity period.
     pub limits: &'a Limits,
     /// The log time of the transaction's batch.
     pub log_time: LogTime,
 }
 
-/// Up to this many inputs and references, finding duplicates by comparing all pairs is cheaper than building a set.
+/// The maximum number of inputs and reference inputs for which duplicates are found by comparing all pairs. For more
+/// inputs, building a set is faster.
 const PAIRWISE_COMPARISON_INPUTS_MAX: usize = 8;
 
 /// The result of checking a rule. The error says why the transaction must not be in the log.
@@ -39,7 +40,7 @@ type RuleResult = Result<(), Rejection>;
 /// signatures and the completeness of its atomic group.
 ///
 /// # Errors
-/// A rule that the transaction breaks.
+/// Returns the rejection for a rule that the transaction breaks.
 pub fn validate(received: &ReceivedTransaction, context: &RuleContext<'_>) -> RuleResult {
     validate_admission(received, context)?;
     match &received.transaction().body.intent {
@@ -55,7 +56,7 @@ pub fn validate(received: &ReceivedTransaction, context: &RuleContext<'_>) -> Ru
 /// the prover checks itself.
 ///
 /// # Errors
-/// A rule that the transaction breaks.
+/// Returns the rejection for a rule that the transaction breaks.
 pub fn validate_admission(received: &ReceivedTransaction, context: &RuleContext<'_>) -> RuleResult {
     let (body, limits) = (&received.transaction().body, context.limits);
     if received.encoded_bytes() > limits.transaction_bytes_max {
@@ -73,7 +74,8 @@ pub fn validate_admission(received: &ReceivedTransaction, context: &RuleContext<
     }
     check_count(Counted::Signers, received.signature_count(), SIGNATURES_MAX)?;
     if let Some(signed) = received.policy_change() {
-        // A policy change decodes only with an empty body, so no other rule applies.
+        // For a policy change, validate only the new policy. The remaining rules do not apply, because decoding
+        // guarantees that the transaction body is empty.
         let is_valid = signed.change.action.policy().is_none_or(policies::is_valid);
         return if is_valid { Ok(()) } else { Err(Rejection::Malformed {}) };
     }
@@ -134,7 +136,8 @@ fn validate_movements(movements: &Movements, signers: &[Party], notes: &[Note], 
     validate_supply(movements, &has_signed)?;
     revealed.check_all_used(movements)?;
     if terms.is_empty() && notes.is_empty() && inputs.iter().all(|input| matches!(input.unlock, Unlock::Owner)) {
-        // Without terms, notes or consumed allocations, no amounts are due.
+        // Skip the funding and payment checks. Without terms, notes or consumed allocations, the transaction owes
+        // nothing to any party.
         return Ok(());
     }
     revealed.check_legs_funded(movements, &has_signed)?;
@@ -232,7 +235,8 @@ fn require_signature(party: Option<Party>, has_signed: &dyn Fn(&Party) -> bool, 
     }
 }
 
-/// The terms that a transaction reveals, by identifier.
+/// The settlement terms that a transaction includes, indexed by id. Each entry has the action (propose, settle or
+/// reject) and the legs.
 struct TermsById<'a> {
     by_id: BTreeMap<TermsId, (TermsAction, &'a [Leg])>,
 }
@@ -259,7 +263,8 @@ impl<'a> TermsById<'a> {
         self.by_id.get(terms).map(|(_, legs)| *legs).unwrap_or_default()
     }
 
-    /// Whether the allocation matches its leg, and the terms are revealed for this use.
+    /// Returns whether the transaction includes the allocation's terms with `required_action`, and the allocation has
+    /// the same payer, asset and quantity as its leg.
     fn has_leg(&self, locked: &Allocation, required_action: TermsAction) -> bool {
         let Some((action, legs)) = self.by_id.get(&locked.terms) else { return false };
         let leg = legs.get(usize::from(locked.leg));
@@ -277,7 +282,8 @@ impl<'a> TermsById<'a> {
         })
     }
 
-    /// Checks that proposed terms have an allocation among the outputs, and rejected ones among the inputs.
+    /// Checks that the transaction creates an allocation for each set of terms that it proposes, and consumes an
+    /// allocation for each set of terms that it rejects.
     fn check_all_used(&self, movements: &Movements) -> RuleResult {
         if self.by_id.is_empty() {
             return Ok(());
@@ -312,8 +318,8 @@ impl<'a> TermsById<'a> {
     }
 }
 
-/// Checks that every party that did not sign receives, as positions, the full amount that it is owed from settled legs,
-/// refunded allocations and payments with a reference.
+/// Checks that every party that has not signed is paid in full. Its new positions must cover the legs that it receives,
+/// its refunded allocations, and any payments to it that have a reference.
 fn check_amounts_due(
     movements: &Movements,
     notes: &[Note],
@@ -346,7 +352,7 @@ fn check_amounts_due(
     Ok(())
 }
 
-/// Sums by party and asset; `None` if a sum does not fit in 128 bits.
+/// Sums the quantities for each party and asset. A sum is `None` if it overflows 128 bits.
 fn totals(flows: impl Iterator<Item = (Party, AssetType, Quantity)>) -> BTreeMap<(Party, AssetType), Option<Quantity>> {
     let mut sums = BTreeMap::new();
     for (party, asset, quantity) in flows {
@@ -392,7 +398,8 @@ fn flow_entry(
     flows.get_mut(position).expect("found or added just now")
 }
 
-/// Checks that every negative position that is created has a grant for its owner and asset among the references.
+/// Checks that the transaction creates a negative position only if its reference inputs include a grant for that owner
+/// and asset.
 ///
 /// # Errors
 /// If a grant is missing.
@@ -410,8 +417,8 @@ pub fn check_negative_positions(movements: &Movements) -> RuleResult {
     }
 }
 
-/// The terms that a transaction proposes or settles, which must not have settled before. The value is true if it settles
-/// them.
+/// Returns the ids of the terms that a transaction proposes or settles. Each id maps to `true` if the terms are
+/// settled, and to `false` if they are proposed. The caller must check that none of these terms has settled before.
 #[must_use]
 pub fn open_terms(intent: &Intent) -> BTreeMap<TermsId, bool> {
     match intent {
@@ -443,6 +450,6 @@ fn first_unordered(parties: &[Party]) -> Option<u16> {
     Some(to_u16(position.saturating_add(1)))
 }
 
-/// The name of [`RuleContext`] in release 0.1.0.
+/// A compatibility alias for [`RuleContext`], which had this name in release 0.1.0.
 #[deprecated = "use `RuleContext`"]
 pub type Context<'a> = RuleContext<'a>;

@@ -6,7 +6,7 @@ const SEGMENT_LENGTH: usize = 4_096;
 /// An append-only list, stored in fixed-size segments.
 #[derive(Debug, Clone)]
 pub(crate) struct SegmentedVec<T> {
-    /// Every segment except the last is full.
+    /// The segments that store the elements. Every segment except the last contains exactly `SEGMENT_LENGTH` elements.
     segments: Vec<Vec<T>>,
 }
 
@@ -45,7 +45,7 @@ impl<T> SegmentedVec<T> {
         self.segments.iter().flatten()
     }
 
-    /// The elements of a range, up to the end of the list.
+    /// Iterates over the elements whose indexes are in `range`, stopping early at the end of the list.
     pub(crate) fn range(&self, range: std::ops::Range<usize>) -> impl Iterator<Item = &T> {
         range.map_while(|index| self.get(index))
     }

@@ -1,4 +1,5 @@
-//! The signatures of transactions, verified by the ledger's rules: Ed25519 in batches (ZIP-215), and P-256 one by one.
+//! Verifies transaction signatures under the same rules as the ledger. Ed25519 signatures are batch-verified (ZIP-215),
+//! and P-256 signatures are verified individually.
 //!
 //! Signatures depend on no state, so those of many batches can be verified together before any batch is replayed
 //! ([`precheck`]). Heads do not cover signatures. An invalid signature in one node's record therefore shows that either
@@ -21,8 +22,8 @@ use crate::verdict::{Counterexample, Finding, Invariant};
 /// The maximum number of signatures in one batch verification. Larger batches save almost no time and use more memory.
 const BATCH_SIGNATURES_MAX: usize = 4_096;
 
-/// A batch's claims together with the result of verifying their signatures, so that a replay need not verify them
-/// again. No stateful check has been run.
+/// A decoded batch with the result of verifying its signatures, so that a replay need not verify them again. No
+/// stateful validation has been run.
 #[derive(Debug, Clone)]
 pub struct PrecheckedBatch {
     batch_claims: BatchClaims,
@@ -49,8 +50,8 @@ pub fn precheck<'a>(
 }
 
 impl PrecheckedBatch {
-    /// Assumes that the signatures are valid without verifying them. Use it only for a batch that was checked earlier
-    /// and is replayed just to rebuild state, without a new verdict.
+    /// Marks a batch's signatures as valid without verifying them. Use this only for a batch that was checked earlier,
+    /// and is replayed just to rebuild state rather than to produce a verdict.
     #[must_use]
     pub const fn assume_verified(batch_claims: BatchClaims) -> Self {
         Self { batch_claims, precomputed: Vec::new(), verified_count: Ok(0) }
@@ -64,21 +65,22 @@ impl PrecheckedBatch {
         self.verified_count.as_ref().copied().map_err(|found| &**found)
     }
 
-    /// Whether any transaction supplies its own keys, as format 2 does.
+    /// Returns whether any transaction in the batch uses signing policies (transaction format 2).
     #[must_use]
     pub fn uses_policies(&self) -> bool {
         sequenced_transactions(&self.batch_claims).any(|(_, received)| received.uses_policies())
     }
 
-    /// Compares the keys in the replay's next batch with the signing policies, without advancing the replay.
+    /// Checks that the keys that signed each transaction satisfy the signing policies, without advancing the replay.
+    /// This batch must be the replay's next batch.
     ///
     /// # Errors
-    /// The first transaction that the policies do not admit.
+    /// Reports the first transaction that the signing policies do not authorise.
     pub fn check_policies(self, replay: &Replay) -> Result<(), Finding> {
         self.into_single_chunk(replay).iter().try_for_each(|collected| policies::check(collected.chunk()))
     }
 
-    /// The keys that a replay will probably look up in its archive for this batch.
+    /// Returns the archive keys that replaying this batch will probably look up, so that they can be prefetched.
     #[must_use]
     pub fn archive_keys(&self) -> Vec<FactKey> {
         let mut keys = Vec::new();
@@ -99,8 +101,8 @@ impl PrecheckedBatch {
         self.into_chunks_with_limit(replay, collect::CHUNK_TRANSACTIONS_MAX)
     }
 
-    /// Builds a single chunk for the whole batch, so that a replay accepts all of the batch or none. Attestations do
-    /// not refer to such chunks.
+    /// Builds a single chunk for the whole batch, so that a replay accepts or refuses the batch atomically. The chunk
+    /// is not suitable for attestations, which hash chunks of the standard size.
     #[must_use]
     pub fn into_single_chunk(self, replay: &Replay) -> Vec<Collected> {
         self.into_chunks_with_limit(replay, usize::MAX)
@@ -114,7 +116,8 @@ impl PrecheckedBatch {
     }
 }
 
-/// Finds the first transaction that one of its signers has not signed.
+/// Verifies the signatures of `transactions`. Returns a counterexample for the first transaction with a missing or
+/// invalid signature.
 pub(crate) fn check<'a>(
     mut transactions: impl Iterator<Item = (Sequence, &'a ReceivedTransaction)> + Clone,
 ) -> Result<(), Box<Counterexample>> {
@@ -137,7 +140,7 @@ pub(crate) fn check<'a>(
     })
 }
 
-/// Whether every signer of every transaction has signed it.
+/// Returns whether every transaction has valid signatures from all of its signers.
 pub(crate) fn all_valid<'a>(transactions: impl IntoIterator<Item = &'a ReceivedTransaction>) -> bool {
     let mut pending = Vec::new();
     for received in transactions {
@@ -162,12 +165,13 @@ fn has_all_signatures(received: &ReceivedTransaction) -> bool {
     signers_with_signatures(received) == received.transaction().body.signers.len()
 }
 
-/// The number of authorisations that contain a signature.
+/// Counts the transaction's signers that have supplied at least one signature. The signatures are not verified.
 pub(crate) fn signers_with_signatures(received: &ReceivedTransaction) -> usize {
     received.authorizations().filter(|authorization| authorization.signature_count() != 0).count()
 }
 
-/// Visits every signature with the party for which it was made. Deliberately independent of the list that validators verify.
+/// Calls `visit` with each signature in the transaction and the party for which it was made. This deliberately does not
+/// reuse the validators' code for listing signatures, so that the checker stays independent.
 fn for_each_claim(received: &ReceivedTransaction, mut visit: impl FnMut(Party, KeyClaim)) {
     let (transaction, body) = (received.id(), &received.transaction().body);
     let founding_message = transaction_message(&transaction, body.atomic.as_ref());

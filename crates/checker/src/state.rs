@@ -1,7 +1,8 @@
 //! The state that a replay carries from chunk to chunk: unspent outputs, spent outputs with their consumers, and the
 //! log positions of transactions.
 //!
-//! Outputs are found by creator and index, and their contents are compared, so that looking up an input costs no hash.
+//! Outputs are looked up by their creating transaction and index, and then compared by content. This avoids hashing
+//! each input to compute its id.
 
 mod past;
 mod snapshot;
@@ -33,7 +34,8 @@ pub enum HistoryCoverage {
     /// Only the history since a snapshot is available, so an output or transaction that is not found may predate the
     /// snapshot.
     SinceSnapshot,
-    /// No history is available. The states that the evidence claims are assumed, and results are conditional on them.
+    /// No history is available. The replay assumes that the initial state listed in the evidence is correct, and its
+    /// results depend on that assumption.
     Claimed,
 }
 
@@ -42,7 +44,8 @@ pub enum HistoryCoverage {
 struct TransactionRow {
     /// The transaction's index in `transaction_ids`.
     row: u32,
-    /// The transaction's log position. `None` for a consumer that predates the snapshot and whose position is unknown.
+    /// The transaction's log position. `None` if the transaction predates the replay's snapshot and the snapshot does
+    /// not record the position.
     sequence: Option<Sequence>,
     /// The index of the transaction's first output in the output list. A rejected transaction has no outputs.
     first_output: usize,
@@ -56,8 +59,8 @@ impl TransactionRow {
     }
 }
 
-/// The replay's record of an output. Its index in the output list follows from the creating transaction and the
-/// output's number.
+/// The id and state of one output, as stored by the replay. A transaction's outputs occupy consecutive rows in the
+/// output list.
 #[derive(Debug, Clone, Copy)]
 struct OutputRow {
     id: OutputId,
@@ -68,7 +71,7 @@ struct OutputRow {
 enum RowFate {
     /// The output has not been created.
     NotCreated,
-    /// The output predates the snapshot, and its state is unknown.
+    /// The output was created before the snapshot from which the replay started, and its state is unknown.
     Unknown,
     /// The output is unspent, and its contract is stored in this slot.
     Unspent(ContractSlot),
@@ -76,14 +79,14 @@ enum RowFate {
     Spent(u32),
 }
 
-/// The status of a touched output according to the replay's state.
+/// The replay's own knowledge of an output that a chunk consumes, references or creates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OutputStatus {
     /// The output is known to be unspent, spent or absent.
     Fate(Fate),
     /// The evidence lists the output with the wrong id.
     WrongId,
-    /// The output may have existed before the snapshot.
+    /// The output's state is unknown, because it may predate the snapshot from which the replay started.
     Unknown,
 }
 
@@ -93,8 +96,8 @@ pub(crate) struct LocatedOutput {
     creator: Option<TransactionRow>,
     output_index: Option<usize>,
     row: Option<OutputRow>,
-    /// Whether an unspent output exists whose contract matches in every field except the parties and the asset, which
-    /// are compared later.
+    /// Whether the stored output is unspent and matches the evidence in every field except the parties and the asset.
+    /// Those interned fields are compared later.
     inline_fields_match: bool,
 }
 
@@ -108,7 +111,8 @@ pub(crate) struct ReplayState {
     transaction_ids: SegmentedVec<TransactionId>,
     outputs: SegmentedVec<OutputRow>,
     contracts: Contracts,
-    /// Log roots at the ends of batches, each with the last batch that ended there.
+    /// Maps each log size at which a batch ended to the Merkle root at that size, and to the number of the last batch
+    /// that ended there.
     roots: BTreeMap<Sequence, (Hash, u64)>,
     /// The first retained log position. The ledger behaves as if earlier history had never existed.
     retained_from: Sequence,
@@ -119,18 +123,19 @@ pub(crate) struct ReplayState {
     references_retained_from: Sequence,
     /// The first log position of the current batch. Nothing within the current batch is pruned.
     batch_start: Sequence,
-    /// The number of transaction rows just after pruned rows were last removed.
+    /// The number of transaction rows that remained after the last compaction. The next compaction runs once the table
+    /// has grown to twice this size.
     rows_after_compaction: usize,
     /// The log size from which the Merkle root at the end of every batch is known.
     roots_known_from: Sequence,
-    /// Settled terms, with the row of the transaction that settled them.
+    /// Maps the id of each settled set of terms, and of each committed note, to the row index of its transaction.
     settled: IdMap<TermsId, u32>,
-    /// The index of positions that commands select from. It is built when the first command is replayed, and maintained
-    /// from then on.
+    /// The index of unspent positions from which commands select their inputs. The index is built when the first
+    /// command is replayed, and maintained from then on.
     holdings: Option<PositionIndex>,
     /// The active protocol version.
     protocol: Protocol,
-    /// Empty before protocol 11. Policies are never pruned or archived.
+    /// The signing policies of all parties. The table is empty before protocol 11, and is never pruned or archived.
     policies: ReplayedPolicies,
     /// The archive for older history. If `None`, all retained history stays in memory.
     pub(crate) archive: Option<ArchiveHandle>,
@@ -206,7 +211,8 @@ impl ReplayState {
         Ok(state)
     }
 
-    /// Builds the initial state that a chunk claims, limited to the positions that the chunk's commands need.
+    /// Builds a state without history from the unverified initial state listed in `chunk`. Only the unspent positions
+    /// that the chunk's commands can select are loaded.
     pub(crate) fn claimed_by(chunk: &Chunk) -> Self {
         let mut state = Self::new(HistoryCoverage::Claimed, 0);
         if chunk.entries.iter().any(|entry| matches!(entry.received.transaction().body.intent, Intent::Command(_))) {
@@ -257,8 +263,8 @@ impl ReplayState {
         self.transactions.get(&origin.transaction)
     }
 
-    /// Returns the index in the output list of the creator's output number `index`, or `None` if there is no such
-    /// output.
+    /// Converts the `index` of an output within the transaction `creator` to its index in the replay's output list.
+    /// Returns `None` if the transaction has no such output.
     fn output_index(creator: &TransactionRow, index: u16) -> Option<usize> {
         let index = usize::from(index);
         (index < creator.output_count).then(|| creator.first_output.saturating_add(index))
@@ -297,13 +303,13 @@ impl ReplayState {
         (position >= self.references_retained_from).then_some((transaction_id, position))
     }
 
-    /// Whether terms can settle only once.
+    /// Returns whether the active protocol version forbids settling the same terms twice.
     pub(crate) fn terms_settle_once(&self) -> bool {
         self.protocol >= Protocol::TERMS_SETTLE_ONCE
     }
 
-    /// Returns whether transactions may carry notes. Always true for a claimed state, whose active protocol version is
-    /// unknown.
+    /// Returns whether the active protocol version allows transactions to carry notes. Always true for a replay without
+    /// history, because that replay does not know the active version.
     pub(crate) fn may_have_notes(&self) -> bool {
         self.protocol >= Protocol::NOTES || self.history() == HistoryCoverage::Claimed
     }
@@ -313,12 +319,12 @@ impl ReplayState {
         self.protocol
     }
 
-    /// The signing policies, if the active protocol has them.
+    /// Returns all parties' signing policies, or `None` if the active protocol version does not support policies.
     pub(crate) fn policies(&self) -> Option<&ReplayedPolicies> {
         (self.protocol >= Protocol::POLICIES).then_some(&self.policies)
     }
 
-    /// Activates this protocol version.
+    /// Sets the protocol version under which later batches are replayed.
     pub(crate) const fn activate_protocol(&mut self, protocol: Protocol) {
         self.protocol = protocol;
     }
@@ -387,8 +393,8 @@ impl ReplayState {
         })
     }
 
-    /// Returns whether the ledger still reports which transaction spent an output. It does so if the output's creator
-    /// is retained, or if the spender is in the current batch.
+    /// Returns whether the ledger still records which transaction spent an output. The record exists if the output's
+    /// creating transaction has not been pruned, or if the spending transaction is in the current batch.
     fn is_spend_retained(&self, creator: &TransactionRow, by: u32) -> bool {
         creator.sequence.is_none_or(|sequence| sequence >= self.retained_from)
             || self
@@ -397,10 +403,10 @@ impl ReplayState {
                 .is_some_and(|sequence| sequence >= self.batch_start)
     }
 
-    /// Looks up all touched outputs at once, in tight loops. The lookups miss the CPU caches, and tight loops let the
-    /// misses overlap.
+    /// Looks up the stored row of each output that a chunk touches. Each lookup stage runs as a separate tight loop, so
+    /// that the CPU can overlap the cache misses.
     pub(crate) fn locate(&self, touched: &[Touched]) -> Vec<LocatedOutput> {
-        // most outputs of a transaction are listed one after another
+        // Cache the last transaction lookup, because the outputs of one transaction are usually listed consecutively.
         let mut last: Option<(TransactionId, Option<TransactionRow>)> = None;
         let locate = |output: &Touched| {
             let creator = match last {
@@ -454,7 +460,8 @@ impl ReplayState {
             Some((_, RowFate::NotCreated | RowFate::Unspent(_) | RowFate::Spent(_))) => {
                 OutputStatus::Fate(Fate::Absent)
             }
-            // a creator from before the snapshot may have had more outputs than are known
+            // Treat an output that is not stored as absent only if the history is complete, or its transaction came
+            // after the snapshot. The snapshot may omit the outputs of an older transaction.
             None if self.history == HistoryCoverage::Complete || self.is_since_snapshot(creator) => {
                 OutputStatus::Fate(Fate::Absent)
             }
@@ -466,14 +473,15 @@ impl ReplayState {
         creator.and_then(|creator| creator.sequence).is_some_and(|sequence| sequence >= self.roots_known_from)
     }
 
-    /// The identifier and state of an output. An unknown output is reported as absent.
+    /// Returns the id and state of the output with this origin and content. An unknown output is reported as absent.
     pub(crate) fn look_up(&self, origin: &Origin, contract: &Contract) -> (OutputId, Fate) {
         let creator = self.creator(origin).copied();
         let slot = creator.and_then(|creator| Self::output_index(&creator, origin.index));
         self.id_and_fate(creator, slot.and_then(|slot| self.outputs.get(slot)), origin, contract)
     }
 
-    /// Looks up many outputs like [`Self::look_up`], in tight loops so that cache misses overlap; see [`Self::locate`].
+    /// Returns the id and state of each output. This is a faster, batched form of [`Self::look_up`], whose tight loops
+    /// let the CPU overlap cache misses.
     pub(crate) fn look_up_all<'a>(
         &self,
         outputs: impl Iterator<Item = (&'a Origin, &'a Contract)>,
@@ -513,7 +521,8 @@ impl ReplayState {
         }
     }
 
-    /// Applies an accepted chunk that settled these terms. `located` is the result of [`Self::locate`] for its outputs.
+    /// Applies the effects of a verified chunk to the state, including the terms that the chunk settled. `located` is
+    /// the result of [`Self::locate`] for the chunk's outputs.
     pub(crate) fn apply_chunk(
         &mut self,
         chunk: &Chunk,
@@ -530,7 +539,8 @@ impl ReplayState {
             let found = (hint..chunk.entries.len()).chain(0..hint).find(|slot| has_id(*slot));
             found.and_then(|slot| Some((slot, *rows.get(slot)?)))
         };
-        // most outputs that one transaction creates or consumes are listed one after another
+        // Start each search for a transaction at the previous match, because the outputs that one transaction creates
+        // or consumes are usually listed consecutively.
         let (mut creator_hint, mut consumer_hint) = (0, 0);
         for (output, located) in chunk.touched.iter().zip(located) {
             if output.before == output.after {
@@ -589,7 +599,7 @@ impl ReplayState {
         }
     }
 
-    /// Collects the positions from which commands choose, unless that was done before.
+    /// Builds the index of unspent positions from which commands select their inputs, unless the index already exists.
     pub(crate) fn collect_holdings(&mut self) {
         if self.holdings.is_some() {
             return;
@@ -623,12 +633,14 @@ impl ReplayState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct HistoryMissing;
 
-/// Returns a touched output as a position that commands can select, if it is a positive position.
+/// Converts an output to a candidate input for commands. Returns `None` unless the output is a position with a positive
+/// quantity.
 pub(crate) fn selectable_position(output: &Touched) -> Option<HeldPosition> {
     selectable_position_in(output.id, output.origin, &output.contract)
 }
 
-/// Returns the contract as a position that commands can select, if it is a positive position.
+/// Builds a candidate input for commands from an output's id, origin and contract. Returns `None` unless the contract
+/// is a position with a positive quantity.
 pub(crate) fn selectable_position_in(id: OutputId, origin: Origin, contract: &Contract) -> Option<HeldPosition> {
     match contract {
         Contract::Position(position) if position.quantity.is_positive() => {
@@ -663,17 +675,18 @@ pub(crate) struct HoldingChanges {
     by_owner: BTreeMap<(Party, AssetType), BTreeMap<OutputId, Option<HeldPosition>>>,
 }
 
-/// An undo record: a position, and its previous entry in [`HoldingChanges`].
+/// The data needed to undo one change to [`PositionChanges`]: the position, and its entry before the change.
 pub(crate) type HoldingUndo = (HeldPosition, Option<Option<HeldPosition>>);
 
 impl HoldingChanges {
-    /// Records that a position was created or consumed. Returns what [`Self::undo`] needs to undo that.
+    /// Records that a position was created or consumed. Returns a record with which [`Self::undo`] can revert the
+    /// change.
     pub(crate) fn set(&mut self, held: HeldPosition, is_unspent: bool) -> HoldingUndo {
         let positions = self.by_owner.entry((held.position.owner, held.position.asset)).or_default();
         (held, positions.insert(held.id, is_unspent.then_some(held)))
     }
 
-    /// Undoes a change. Several changes have to be undone in reverse order.
+    /// Reverts a change that [`Self::set`] recorded. Multiple changes must be reverted in reverse order.
     pub(crate) fn undo(&mut self, (held, before): HoldingUndo) {
         let positions = self.by_owner.entry((held.position.owner, held.position.asset)).or_default();
         match before {

@@ -1,4 +1,4 @@
-//! Verdicts, and human-readable counterexamples.
+//! The verdicts that checking a ledger can produce, and the human-readable counterexamples that explain a refutation.
 
 use std::fmt;
 
@@ -8,17 +8,17 @@ use ledger::{OutputId, Sequence, TransactionId};
 /// The result of checking a range of transactions.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum Verdict {
-    /// Every claim matches a serial execution.
+    /// Every outcome and state that the ledger reported matches a serial execution.
     Proved,
-    /// A claim is wrong.
+    /// The ledger reported an incorrect outcome or state, as the counterexample shows.
     Refuted(Box<Counterexample>),
-    /// The claims could be neither proved nor refuted, because of insufficient time, memory or history. This never
-    /// counts as a proof.
+    /// The reported outcomes could be neither proved nor refuted, because of insufficient time, memory or history. This
+    /// verdict never counts as a proof.
     Inconclusive(String),
 }
 
 impl Verdict {
-    /// Whether this is a proof.
+    /// Returns whether the verdict is [`Self::Proved`].
     #[must_use]
     pub const fn is_proved(&self) -> bool {
         matches!(self, Self::Proved)
@@ -35,13 +35,13 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// Why a chunk is not accepted.
+/// The reason why a replay did not accept a chunk of evidence.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Finding {
-    /// A claim is wrong.
+    /// The chunk violates an invariant, as the counterexample shows.
     #[error("{0}")]
     Refuted(Box<Counterexample>),
-    /// Too little is known to confirm or refute a claim.
+    /// There is not enough information to confirm or refute the chunk. The message explains what is missing.
     #[error("{0}")]
     Inconclusive(String),
 }
@@ -55,28 +55,28 @@ impl From<Finding> for Verdict {
     }
 }
 
-/// A property that a claim violates.
+/// A correctness property of the ledger. Each counterexample identifies the property that was violated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub enum Invariant {
-    /// Chunks follow one another without gap, repetition or change of ledger.
+    /// All chunks belong to the same ledger, and each chunk starts exactly where the previous chunk ended.
     Composition,
     /// Each log position holds one transaction, and each transaction has one log position.
     Order,
-    /// The evidence lists exactly the outputs that its transactions name, with their right identifiers.
+    /// The evidence lists exactly the outputs that its transactions refer to, each with the correct id.
     Completeness,
     /// No transaction in the log breaks a stateless rule or a signing policy.
     Admission,
-    /// A group is complete, and takes effect as a whole or not at all.
+    /// An atomic group includes all of its members, and either all of them commit or none does.
     Group,
     /// Outcomes match those of executing the transactions serially.
     Outcome,
-    /// A transaction observed the state that earlier transactions had left.
+    /// Each transaction observes the state that results from all earlier transactions.
     Observation,
-    /// A chunk begins in the state in which the last one ended.
+    /// A chunk's initial state equals the final state of the previous chunk.
     PreState,
     /// The state after a chunk is the result of its transactions.
     PostState,
-    /// Assets are conserved except by their issuers.
+    /// The total quantity of an asset changes only when its issuer changes the supply.
     Conservation,
     /// A position is never negative unless its owner has a bookkeeping grant.
     Constraint,
@@ -123,23 +123,23 @@ pub struct Named {
     pub id: TransactionId,
 }
 
-/// A claim that cannot be true, and the reason.
+/// A demonstration that the ledger violated an invariant, with the transactions and output involved.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Counterexample {
-    /// The invariant that the claim violates.
+    /// The invariant that the ledger violated.
     pub invariant: Invariant,
-    /// The transactions concerned. The one with the wrong claim comes first.
+    /// The transactions involved in the violation. The first is the transaction whose evidence is incorrect.
     pub transactions: Vec<Named>,
-    /// The input concerned, as an index into the inputs of the first transaction.
+    /// The index of the input involved in the violation, if any, among the inputs of the first entry in `transactions`.
     pub input: Option<u16>,
-    /// The output that the wrong claim is about, if any.
+    /// The output involved in the violation, if any.
     pub output: Option<OutputId>,
-    /// A human-readable description of the wrong claim and the actual result.
+    /// A human-readable description of the result that the ledger reported and of the correct result.
     pub words: String,
 }
 
-/// Starts the description of a policy violation. Such a violation cannot have an [`Invariant`] of its own, because released
-/// binaries could not decode the attestation.
+/// The message prefix that identifies a counterexample as a signing policy violation. A prefix is used instead of a new
+/// [`Invariant`] variant, because released binaries could not decode attestations with a new variant.
 const UNAUTHORIZED_PREFIX: &str = "the transaction has a log position, but is not authorised: ";
 
 impl Counterexample {
@@ -154,7 +154,7 @@ impl Counterexample {
         self.invariant == Invariant::Admission && self.words.starts_with(UNAUTHORIZED_PREFIX)
     }
 
-    /// A counterexample that names no transaction or output yet.
+    /// Creates a counterexample for `invariant` with a description, and with no transactions, input or output attached.
     #[must_use]
     pub fn new(invariant: Invariant, description: impl Into<String>) -> Self {
         Self { invariant, transactions: Vec::new(), input: None, output: None, words: description.into() }
@@ -169,14 +169,14 @@ impl Counterexample {
         self
     }
 
-    /// Sets the output that the wrong claim is about.
+    /// Sets the output that is involved in the violation.
     #[must_use]
     pub fn about(mut self, output: OutputId) -> Self {
         self.output = Some(output);
         self
     }
 
-    /// Sets the index of the input that the wrong claim is about.
+    /// Sets the index of the transaction input that is involved in the violation.
     #[must_use]
     pub fn at_input(mut self, input: u16) -> Self {
         self.input = Some(input);

@@ -49,31 +49,36 @@ injected_bugs! {
     ReadWithoutMajority;
     /// Reads do not wait until the replica has reached the requested freshness.
     ReadWithoutWaiting;
-    /// The applied log position is written to disk before the state changes that it covers.
+    /// A node persists its applied log position before the corresponding state changes, instead of writing both
+    /// atomically.
     FlushInTwoSteps;
-    /// After a restart, the filter of stored ids is empty, so stored ids are reported as absent.
+    /// The in-memory filter that speeds up id lookups is left empty after a restart, so stored ids are reported as
+    /// absent.
     KeyFilterStartsEmpty;
-    /// A stored history filter is loaded although the tables have changed since it was written.
+    /// A saved filter for id lookups is loaded although the tables that it summarises have changed since it was
+    /// written.
     StaleFilterLoaded;
-    /// A query combines rows from before a flush with in-memory overlays from after the flush.
+    /// A query that overlaps a flush to disk combines stored rows from before the flush with in-memory changes from
+    /// after it.
     QueryIgnoresFlush;
     /// A subscriber is not notified of a batch that concerns it while an earlier notification is pending.
     SubscriberSkipsBatch;
-    /// A bundle that was prepared ahead is applied although the validator set has changed since.
+    /// A bundle that was checked in advance is applied without a new check, although the validator set has changed in
+    /// the meantime.
     PreparedUnderOldValidators;
-    /// Prefetched inputs are used although later changes have since been evicted from memory.
+    /// The results of prefetched reads are used although later writes may have made them stale.
     StalePrefetchUsed;
-    /// Effects that were computed during replication are used for another entry, or after the state has changed.
+    /// The precomputed effects of a log entry are applied to a different entry, or to a state that has since changed.
     StalePrecomputedEffects;
     /// A transaction that was sequenced before is sequenced again.
     NoDeduplication;
     /// Inputs are validated against the state before the batch, ignoring earlier transactions in the same batch.
     StaleInputs;
-    /// An allocation that was returned or settled is not consumed.
+    /// An allocation stays unspent after it has been refunded or settled.
     AllocationStays;
     /// The same terms can settle more than once.
     TermsSettleAgain;
-    /// A reference of an earlier batch can be used again.
+    /// A reference (idempotency key) that was used in an earlier batch can be used again.
     ReferenceUsedAgain;
     /// A used reference is pruned together with its batch, so it can be used again.
     ReferencePrunedWithHistory;
@@ -103,17 +108,20 @@ injected_bugs! {
     AttestationLinkUnchecked;
     /// Pruning deletes batches that the required provers have not attested.
     UnattestedPruned;
-    /// Batches that a prover key has skipped count as proved by it.
+    /// Batches that a prover has skipped are counted as proved by that prover.
     SkippedBatchesAttested;
     /// Pruning deletes batches that the archive has not confirmed.
     UnarchivedPruned;
-    /// The backup process confirms the end of its log although earlier batches are missing.
+    /// The backup process reports all batches up to its newest batch as archived, although earlier batches are missing
+    /// from the archive.
     ArchiveGapConfirmed;
-    /// A prover deletes a checkpoint from which it would resume after an attestation that is still in flight.
+    /// A prover deletes a checkpoint that it will need for a restart if an in-flight attestation commits.
     NeededCheckpointDeleted;
-    /// A prover attests a batch although the ledger may then prune the batches after its newest checkpoint.
+    /// A prover attests a batch without first saving a checkpoint, so the ledger may prune batches that the prover
+    /// needs for a restart.
     AttestedWithoutCheckpoint;
-    /// A prover stops at a pruned batch without checking whether an attestation has committed since it started.
+    /// A prover gives up when a required batch has been pruned. It does not check for a late-committing attestation
+    /// that would let it resume from a newer checkpoint.
     LateAttestationIgnored;
     /// A learner replaces a voter in one step, without majorities in both the old and the new membership.
     MembersInOneStep;
@@ -122,7 +130,8 @@ injected_bugs! {
     /// The dependency analysis finds no conflicts, so transactions that change the same output are resolved
     /// independently.
     ConflictsUnlinked;
-    /// A rolled-back disk is accepted although it has no record of one of the member's starts.
+    /// Peers fail to detect a rolled-back disk, because they do not check that it records the node restarts that they
+    /// have seen.
     StartsUnchecked;
     /// A rolled-back disk is accepted although it is missing entries that the member has acknowledged.
     AcknowledgedUnchecked;
@@ -140,21 +149,23 @@ injected_bugs! {
     SecondCopyUnchecked;
     /// A node whose disk was rejected by its peers loses the record of that exclusion when it restarts.
     ExclusionNotPersisted;
-    /// Replicas compare heads only at one batch, and only when a batch is new.
+    /// Replicas compare their heads only if both are at the same batch, and skip the periodic comparison while the
+    /// ledger is idle.
     HeadsComparedAtOneBatch;
     /// A desk treats different spellings of one reference as different references.
     SpellingsDiffer;
     /// A desk reads an amount without a decimal point as whole units, even if the asset has been used in minor units.
     DecimalsRescale;
-    /// The items of a request do not wait for earlier items that have the same reference.
+    /// Instructions with the same reference in one desk request can execute out of order.
     ItemsOvertake;
     /// A dry run of a trade file executes the file's lines.
     DryRunSettles;
     /// A desk reports that an instruction had no effect although its outcome is unknown.
     UnknownHasNoEffect;
-    /// A desk responds to a hold with `not due`, and leaves the instruction's proposal open.
+    /// When an instruction is put on hold, a desk reports `not due` but does not withdraw the instruction's open
+    /// proposal.
     HoldLeavesProposal;
-    /// A desk's swap leaves the counterparty's reference unused.
+    /// A desk omits the counterparty's reference from a swap transaction, so that reference can be used again.
     SwapHasOneReference;
     /// A node accepts a read credential without verifying its signature.
     ReadCredentialUnverified;
@@ -162,21 +173,23 @@ injected_bugs! {
     OthersTermsShown;
     /// On a private ledger, updates include the outcome records of all parties.
     OthersRecordsShown;
-    /// On a private ledger, a strategy puts settlements with different counterparties into one transaction.
+    /// On a private ledger, a client combines settlements with different counterparties in one transaction.
     CounterpartiesMixed;
-    /// On a private ledger, a desk pays straight from a shard, whose size the counterparty sees.
+    /// On a private ledger, a desk pays directly from one of its large positions, which reveals that position's amount
+    /// to the counterparty.
     BalanceShown;
     /// A desk lists all its settlements for a caller that has a party-scoped token.
     TokenScopeIgnored;
-    /// A desk responds from its journal without checking that the journal has caught up with the ledger.
+    /// A desk responds from its journal (its local copy of ledger events) without checking that the journal is up to
+    /// date.
     JournalTakenAsCurrent;
-    /// A desk does not detect that the ledger that its journal follows has been restored.
+    /// A desk continues to follow the ledger's events without detecting that the ledger was restored from a backup.
     RestoreUnnoticed;
-    /// A reader's cursor is accepted even if it belongs to a different history.
+    /// An event cursor is accepted even if it belongs to a different ledger history.
     ForeignCursorAccepted;
-    /// The event feed continues across a gap in the journal without reporting the gap.
+    /// A desk's event feed skips over missing events without reporting that they are missing.
     GapUnreported;
-    /// After a gap in a desk's journal, open proposals are not reloaded from the ledger's state.
+    /// After a desk has missed ledger events, it does not reload the open proposals from the ledger's state.
     OldProposalsUnlisted;
     /// Balances omit the funds that are locked in open proposals.
     LockedFundsUncounted;
@@ -189,7 +202,7 @@ injected_bugs! {
     UnsignedChangeApplied;
     /// The signature of one governor is enough, however many are required.
     OneGovernorSuffices;
-    /// A signed change takes effect in any epoch.
+    /// A governor-signed change takes effect in any epoch, instead of only the epoch for which it was signed.
     ChangeOfAnyEpoch;
     /// Replicas apply membership changes that the governors have not signed.
     VotersUnchecked;
@@ -199,27 +212,32 @@ injected_bugs! {
     SnapshotNotCosigned;
     /// A queued instruction settles before its date.
     SettledBeforeDate;
-    /// A hold or a cancellation is confirmed while the instruction is settling.
+    /// A desk acknowledges a request to hold or cancel an instruction while that instruction is still being settled.
     StopAcknowledgedEarly;
-    /// The author of an instruction approves it.
+    /// The author of an instruction can approve it, although approval requires a second person.
     AuthorApproves;
     /// A desk does not record holds and cancellations on the ledger.
     StopStaysLocal;
-    /// An immediate instruction is not checked against the holds and cancellations recorded on the ledger.
+    /// A desk executes an immediate (non-queued) instruction without checking the ledger for a hold or cancellation of
+    /// its reference.
     ImmediateIgnoresStop;
     /// A desk checks for holds and cancellations without first catching up with the ledger.
     CatchUpSkipped;
-    /// A hold or cancellation is acknowledged before the other desks' read leases have expired.
+    /// A desk acknowledges an instruction's hold or cancellation without waiting for the other desks' read leases to
+    /// expire, so they may still act on stale state.
     LeaseNotAwaited;
-    /// A repeated hold writes no marker to the ledger.
+    /// When an instruction is put on hold again, the desk does not record the new hold on the ledger.
     RepeatedHoldUnmarked;
-    /// A queued file's hold only withdraws the offer that another desk has made.
+    /// When a queued trade file puts a trade on hold, the desk withdraws another desk's open offer for that trade, but
+    /// leaves that desk's instruction active.
     FileHoldStaysLocal;
-    /// A desk stops reading an instruction's markers at the first pruned one.
+    /// When a desk reads an instruction's hold and cancellation records from the ledger, it stops at the first pruned
+    /// record and misses later records.
     MarkersEndAtPruned;
     /// The SDK reports a failed write without checking whether an earlier call has used its reference.
     RepeatNotLookedUp;
-    /// The SDK treats a used reference as a repeat, whatever it was used for.
+    /// The SDK treats any call with an already used reference as a retry, without checking that the earlier call had
+    /// the same content.
     RepeatContentUnchecked;
     /// The SDK signs transactions that are valid beyond the caller's `not_after`.
     NotAfterIgnored;
@@ -229,23 +247,29 @@ injected_bugs! {
     PaymentWithoutReference;
     /// Nodes report no event for a change of holdings that has neither a reference nor terms.
     ChangeWithoutEvent;
-    /// The SDK reads a balance's cursor before the balance.
+    /// The SDK reads the event cursor before the balance instead of together with it, so the balance may already
+    /// include events after the cursor.
     BalanceCursorReadFirst;
-    /// An instruction is queued and stopped while an immediate instruction with the same reference is in flight.
+    /// A desk queues an instruction, and lets it be held or cancelled, without waiting for an in-flight payment with
+    /// the same reference.
     InFlightPaymentIgnored;
-    /// An approval without a version covers an amendment that the approver has not seen.
+    /// An approval that specifies no version of the instruction also approves a later amendment, which the approver has
+    /// not seen.
     UnseenAmendmentApproved;
-    /// A party's token releases the administrator's hold.
+    /// A caller with a party's token can release an instruction that the administrator has put on hold.
     AnyoneReleasesHold;
-    /// A desk takes the date from its machine's clock.
+    /// A desk determines the current date from its local clock instead of from log time.
     TodayByLocalClock;
-    /// A payment evades the daily approval threshold by being split.
+    /// A desk ignores the day's total when it applies the approval threshold, so a payment can avoid approval by being
+    /// split.
     DailyTotalIgnored;
-    /// A trade loses the funds of one leg while it waits for the other.
+    /// A desk does not reserve the funds for one leg of a trade while the other leg is unfunded, so other instructions
+    /// can spend them.
     FundedLegNotReserved;
-    /// Approval thresholds are lost with the database of instructions.
+    /// A desk does not write a backup copy of its settings, so losing the instruction database also loses the approval
+    /// thresholds.
     SettingsNotMirrored;
-    /// Cancellations are not recorded again after the ledger is restored.
+    /// A desk does not record its cancelled instructions on the ledger again after a restore has lost those records.
     StopsNotRepublished;
     /// An instruction that settled despite a hold or cancellation is not reported.
     ExceptionUnreported;
@@ -259,11 +283,11 @@ injected_bugs! {
     LargeInstructionsStarve;
     /// A party signs a netted transaction without checking its net change.
     NettingUnchecked;
-    /// A statement omits the movements that have no reference.
+    /// An account statement omits the movements of funds that have no reference.
     StatementOmitsMovements;
     /// A read that hits corruption fails without reporting it.
     CorruptReadUnreported;
-    /// The scrubber ignores the corruption that it finds.
+    /// The disk scrubber ignores the corruption that it finds.
     ScrubFindingIgnored;
     /// A snapshot is sent without verifying its files.
     SnapshotSentUnverified;
@@ -271,21 +295,22 @@ injected_bugs! {
     SnapshotReceivedUnverified;
     /// A node with corrupt data stays the leader.
     CorruptLeaderStays;
-    /// A node stops for a repair although the other voters have no quorum without it.
+    /// A node goes offline to repair its corrupt data, although the other voters have no quorum without it.
     RepairIgnoresQuorum;
-    /// A node grants the repair lease to several nodes at once.
+    /// A node allows several peers to go offline for a data repair at the same time.
     RepairsOverlap;
-    /// A node stops for a repair before it has found a source.
+    /// A node goes offline to repair its corrupt data before it has found a peer from which to copy the state.
     RepairWithoutSource;
     /// The heartbeat timeout equals the heartbeat interval, regardless of the network latency to the receiver.
     HeartbeatTimeoutIsInterval;
     /// A gateway does not raise its limit on in-flight bundles to allow for the latency between sites.
     WindowIgnoresDelay;
-    /// Leadership returns to a preferred node as soon as that node responds.
+    /// Leadership is transferred back to a preferred node as soon as that node responds, without a waiting period.
     PreferenceWithoutDelay;
-    /// A receipt waits for the signature of every member.
+    /// A node does not issue a receipt until every cluster member has signed the head.
     ReceiptWaitsForAll;
-    /// A new leader bisects each follower's whole log over the network.
+    /// A new leader finds each follower's last matching entry by a binary search of the whole log, which takes many
+    /// round trips.
     WholeLogBisected;
     /// A leader that receives no responses keeps sending heartbeats, which prevents elections.
     DeafLeaderKeepsLeading;
@@ -305,77 +330,85 @@ injected_bugs! {
     SharedFaultDeposesLeader;
     /// A call or stream times out although it is still transferring data.
     TimeoutIgnoresProgress;
-    /// A gateway proposes a bundle again while the same leader still has it.
+    /// A gateway proposes a bundle again although the same leader is still processing the first proposal.
     BundleProposedAgain;
     /// Elections are repeated at a fixed rate, however long votes take.
     ElectionsWithoutBackoff;
-    /// A leader stops sending after a pause that is shorter than the election timeout.
+    /// A leader stops sending heartbeats after a process pause, even if the pause was shorter than the election
+    /// timeout.
     PauseSilencesLeader;
-    /// A repair accepts a state that is older than the start of the log.
+    /// A node that repairs its corrupt data accepts a peer's state that predates the start of its own Raft log.
     RepairFromStaleSource;
-    /// A repair retains log entries that conflict with the new state.
+    /// A node that repairs its corrupt data retains log entries that conflict with the state that it copied from a
+    /// peer.
     RepairKeepsConflictingLog;
-    /// A repair drops the log entries after the new state, even if they agree with it.
+    /// A node that repairs its corrupt data drops all log entries after the copied state, even if they are consistent
+    /// with that state.
     RepairDropsLogTail;
-    /// A repair replaces the node's Raft vote with the vote of the new state's leader, even if that vote is lower.
+    /// A node that repairs its corrupt data overwrites its Raft vote with a vote for the leader in the copied state,
+    /// even if its own vote is newer.
     RepairLowersVote;
-    /// A repair fetches a state without the check for a rolled-back log.
+    /// A node that repairs its corrupt data copies a peer's state without checking whether its own log was rolled back.
     RepairHidesRollback;
-    /// Under governors, a repair accepts the state of a single member.
+    /// On a governed ledger, a node that repairs its corrupt data accepts a state that only one member has confirmed.
     RepairFromOneMember;
     /// A node accepts a single peer's claim that the node has been removed.
     RemovalOnOneClaim;
     /// A node with a different history can be added to the membership.
     JoinUnchecked;
-    /// An audit supersedes a refutation although the key that signed it has not been removed.
+    /// An audit dismisses a prover's REFUTED verdict as superseded, although that prover's key has not been removed.
     SupersededWithoutApproval;
-    /// A restored node accepts writes although one of its listed members belongs to another restore.
+    /// A restored node accepts writes although another member of its cluster was created by a different restore.
     ParallelRestoreUnchecked;
-    /// A peer that has only been probed by an old copy of a disk rejects the original.
+    /// A peer rejects a node's original disk merely because a stale clone of that disk once connected, although the
+    /// clone never exchanged votes or log entries.
     OriginalDiskRejected;
-    /// A party's founding key still signs after the party has set a policy.
+    /// A party's founding key can still authorise transactions after the party has set a signing policy.
     FoundingKeyNotRetired;
     /// Signatures under a replaced policy still authorise a transaction.
     RetiredPolicyAccepted;
-    /// A policy change takes effect only after its batch.
+    /// A signing policy change takes effect only from the next batch, instead of from the next transaction.
     RotationWaitsForNextBatch;
-    /// One key satisfies any quorum.
+    /// A single signature satisfies any quorum of a signing policy, regardless of the quorum's threshold.
     ShortQuorumAccepted;
-    /// Keys outside the spend quorum authorise a transaction.
+    /// Keys that are not among a signing policy's spending keys can authorise a transaction.
     ForeignKeysAccepted;
     /// The policy check stops at the first signer that has no policy.
     SignerCheckEndsEarly;
     /// Validators do not verify the signatures of policy keys.
     PolicySignatureUnchecked;
-    /// The spend quorum changes a policy, instead of the admin quorum.
+    /// A signing policy can be changed with its spending keys instead of its admin keys.
     SpendKeysChangePolicy;
-    /// New keys enter a policy without signing the change.
+    /// New keys can be added to a signing policy without signing the change to prove possession.
     KeyPossessionUnchecked;
-    /// A policy may require more keys than it has.
+    /// A signing policy is accepted although its signature threshold exceeds its number of keys.
     UnreachableThresholdAccepted;
-    /// A policy change applies although the policy that it names has been replaced.
+    /// A signing policy change is applied although the policy that it was signed to replace is no longer in force.
     PolicyChangeReplayed;
-    /// A vetoed recovery can be started again with its old signatures.
+    /// A vetoed key recovery can be started again with its old signatures.
     RecoveryReplayed;
-    /// A recovery completes before its delay has elapsed.
+    /// A key recovery completes before its waiting period has elapsed.
     RecoveryDelayIgnored;
-    /// A forward jump in log time counts fully towards a recovery delay.
+    /// A forward jump in log time counts fully towards the waiting period of a key recovery.
     LeapCompletesRecovery;
-    /// A vetoed recovery stays pending.
+    /// A key recovery stays pending after it has been vetoed.
     VetoIgnored;
     /// A read credential stays valid after the party's policy has changed.
     RetiredCredentialAccepted;
     /// An open stream continues after a policy change has revoked its read credential.
     StreamOutlivesRotation;
-    /// A private ledger reveals a transaction's outcome to the sender of an unauthorised copy.
+    /// A private ledger reveals a transaction's outcome to a caller that resubmits the transaction with unauthorised
+    /// keys.
     UnauthorisedDuplicateDisclosed;
-    /// A gateway reports a definite rejection although a rotated counterparty can still sign the transaction.
+    /// A gateway reports a transaction signed with retired keys as definitely rejected, although the counterparty can
+    /// still sign it with its new keys.
     UnauthorisedIsFinal;
     /// After a restart or a snapshot, a replica treats parties with a stored policy as having none.
     StoredPoliciesOverlooked;
     /// A restored cluster serves clients although the restore may have revived a revoked key.
     RestoreNotHeld;
-    /// A desk derives its marker secret from a party's current keys, so a rotation hides holds and cancellations.
+    /// A desk cannot find its on-ledger hold and cancellation records after a key rotation, because it derives their
+    /// lookup secret from the party's current keys.
     MarkerSecretRederived;
 }
 

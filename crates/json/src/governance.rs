@@ -23,7 +23,7 @@ impl From<&Quorum> for QuorumView {
     }
 }
 
-/// A node that may vote.
+/// A node that is permitted to be a Raft voter.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Voter)]
 pub struct VoterView {
@@ -36,7 +36,8 @@ pub struct VoterView {
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = GovernedSettings)]
 pub struct GovernedSettingsView {
-    /// The incarnation of the cluster that may continue the ledger.
+    /// The incarnation of the only cluster that may append to the ledger. An incarnation is a random id, assigned when
+    /// a cluster is formed or restored.
     incarnation: String,
     /// The governors' keys. Empty if the ledger has no governors.
     governors: QuorumView,
@@ -50,11 +51,13 @@ pub struct GovernedSettingsView {
     protocol: u8,
     /// Whether each party can read only its own data.
     private: bool,
-    /// Whether pruning of unattested batches has been allowed. Before protocol 10, pruning never waits for provers.
+    /// Whether the ledger may prune batches that provers have not attested. Before protocol 10, pruning never waits for
+    /// provers.
     prunes_unattested: bool,
     /// Whether pruning retains batches until the archive has stored them.
     waits_for_archive: bool,
-    /// The unproved batches that have been acknowledged, and therefore do not block attestation or pruning.
+    /// The ranges of unproved batches that have been acknowledged with `admin acknowledge-gap`. They no longer block
+    /// attestation or pruning.
     acknowledged_gaps: Vec<crate::proofs::BatchRangeView>,
     /// The minimum number of keys that an attacker must steal to move funds without the owner's key.
     stolen_keys_needed: u16,
@@ -116,7 +119,7 @@ pub struct SignedChangeView {
     effects: Vec<String>,
     before: GovernedSettingsView,
     after: GovernedSettingsView,
-    /// The last restored head, if the change approves a restore.
+    /// The head to which the ledger was restored, if the change approves a restore.
     restored_head: Option<HeadView>,
     signers: Vec<String>,
     /// The change with its signatures, encoded for `POST /v1/governance/changes`.
@@ -146,7 +149,7 @@ impl From<&SignedChange> for SignedChangeView {
 pub struct SignedChangesView {
     /// The number of the first change on this page. Changes are numbered from 1.
     pub first: u64,
-    /// Up to 64 changes.
+    /// The governor-signed changes on this page, oldest first. A page contains at most 64 changes.
     pub changes: Vec<SignedChangeView>,
     /// The number of the first change on the next page. Absent on the last page.
     pub next: Option<u64>,

@@ -1,4 +1,5 @@
-//! The ledger's types as JSON, for HTTP and for the command line's `--json`. The OpenAPI document is generated from the views.
+//! JSON representations (views) of the ledger's types, for the HTTP API and the command line's `--json` output. The
+//! OpenAPI document is generated from these views.
 //!
 //! Identifiers are hexadecimal strings. Quantities are strings as well, because they are 128-bit integers, which JSON readers
 //! would round. Times are milliseconds since 1970. Anything that can be verified includes its canonical bytes.
@@ -102,7 +103,7 @@ pub fn attestation(number: u64, attestation: &Attestation) -> Value {
     to_value(proofs::AttestationView::new(number, attestation))
 }
 
-/// The name of a verdict.
+/// Returns the name of a prover's verdict as it appears in JSON: `PROVED`, `REFUTED` or `INCONCLUSIVE`.
 #[must_use]
 pub const fn verdict_name(verdict: &Verdict) -> &'static str {
     match verdict {

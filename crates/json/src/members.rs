@@ -1,4 +1,4 @@
-//! Views of the cluster and its members.
+//! JSON representations of the cluster, its nodes and its validators.
 
 use ledger::Head;
 use proto::convert::{ProofStatus, canonical};
@@ -117,7 +117,7 @@ impl From<&wire::Limits> for LimitsView {
     }
 }
 
-/// The ledger and its members.
+/// The ledger's identity, cluster members, validators and limits, as reported by one node.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Cluster)]
 pub struct ClusterView {
@@ -178,7 +178,8 @@ pub struct NodeStatusView {
     earliest_batch: u64,
     /// The earliest batch whose record and attestations are retained for provers.
     earliest_evidence_batch: u64,
-    /// Whether pruning of unattested batches has been allowed. Before protocol 10, pruning never waits for provers.
+    /// Whether the ledger may prune batches that provers have not attested. Before protocol 10, pruning never waits for
+    /// provers.
     prunes_unattested: bool,
     /// The last batch that the archive has confirmed. Absent if pruning does not wait for an archive.
     archived_batch: Option<u64>,
@@ -186,10 +187,10 @@ pub struct NodeStatusView {
     keep_history_ms: Option<u64>,
     /// The reference retention period. References are retained at least as long as history. Absent if unlimited.
     keep_references_ms: Option<u64>,
-    /// References from batches before this batch have been pruned and can settle again. Absent if no reference has been
-    /// pruned.
+    /// The first batch whose references are still retained. References from earlier batches have been pruned, and can
+    /// therefore settle again. Absent if no reference has been pruned.
     references_forgotten_before_batch: Option<u64>,
-    /// All references used after this log time are retained.
+    /// The log time up to which references may have been pruned. All references used after this time are retained.
     references_forgotten_until_ms: Option<u64>,
     protocol: u32,
     protocol_newest: u32,
@@ -202,8 +203,8 @@ pub struct NodeStatusView {
     private: bool,
     /// Whether the cluster was restored and remains closed to clients until an operator runs `admin resume`.
     restore_held: bool,
-    /// Parties that are blocked because a restore undid their policy changes, until those changes commit again. Lists
-    /// at most 100.
+    /// The parties whose signing policy changes were lost in a restore. They are blocked until those changes commit
+    /// again. At most 100 are listed.
     blocked_parties: Vec<String>,
     /// Problems that need an operator's attention.
     warnings: Vec<String>,
@@ -216,7 +217,7 @@ pub struct NodeStatusView {
     round_trips: Vec<RoundTripView>,
 }
 
-/// The shortest recent round trip to another member.
+/// The shortest recent network round-trip time to another cluster member.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = RoundTrip)]
 struct RoundTripView {
@@ -228,11 +229,12 @@ struct RoundTripView {
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Integrity)]
 struct IntegrityView {
-    /// Corruption that has not been repaired.
+    /// A description of each detected corruption that has not been repaired.
     findings: Vec<String>,
-    /// The number of corruption findings since the warning was last cleared, including resolved findings.
+    /// The number of times that corruption was detected since the node's corruption warning was last cleared, including
+    /// resolved cases.
     incidents: u64,
-    /// The number of repairs since the warning was last cleared.
+    /// The number of data repairs since the node's corruption warning was last cleared.
     repairs: u64,
     last_finding: Option<String>,
     repairing: bool,

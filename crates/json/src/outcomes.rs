@@ -1,4 +1,4 @@
-//! Views of heads and outcomes.
+//! JSON representations of ledger heads and transaction outcomes.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ pub struct HeadView {
     cluster: String,
     group: u16,
     batch: u64,
-    /// The number of transactions.
+    /// The total number of transactions in the log at this head.
     size: u64,
     log_root: String,
     unspent_digest: String,
@@ -50,7 +50,7 @@ impl From<&Head> for HeadView {
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = HeadSignature)]
 pub struct HeadSignatureView {
-    /// The node's key.
+    /// The public key of the node that signed the head.
     node: String,
     signature: String,
 }
@@ -76,7 +76,7 @@ impl From<&SignedHead> for SignedHeadView {
     }
 }
 
-/// The rule that a transaction breaks.
+/// The reason why a transaction was rejected: the error code, the evidence and advice for the sender.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Rejection)]
 pub struct RejectionView {
@@ -108,9 +108,10 @@ pub struct RecordView {
     sequence: u64,
     stamp: u64,
     log_time_ms: u64,
-    /// `committed` or `rejected`.
+    /// The transaction's outcome: `committed` or `rejected`.
     outcome: &'static str,
-    /// The outputs that a command consumed.
+    /// The ids of the inputs that the ledger selected. Only a command (a transaction that leaves input selection to the
+    /// ledger) has such inputs.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     chosen: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -143,12 +144,14 @@ pub struct TransactionView {
     record: Option<RecordView>,
     #[serde(skip_serializing_if = "Option::is_none")]
     batch: Option<u64>,
-    /// Transactions that expired by this time may have been pruned. Present only if `record` is absent.
+    /// The log time up to which history has been pruned. A transaction that expired by this time may no longer have a
+    /// record. Present only if `record` is absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     forgotten_until_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     canonical: Option<String>,
-    /// The keys that signed for each party. Present with `canonical` if a signer has a policy.
+    /// The keys that signed for each party. Present only if the response includes the transaction's bytes (`canonical`)
+    /// and a signer has a signing policy.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     authorizations: Vec<AuthorizationView>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -180,10 +183,10 @@ impl From<&TransactionStatus> for TransactionView {
 #[schema(as = Outcome)]
 pub struct OutcomeView {
     transaction: String,
-    /// `committed`, `rejected` or `unknown`.
+    /// The transaction's result: `committed`, `rejected` or `unknown`.
     result: &'static str,
-    /// The same as `result`, except that a rejection before ordering is `refused`, for compatibility with release
-    /// 0.1.0.
+    /// The transaction's result as release 0.1.0 reported it. It equals `result`, except that a rejection before
+    /// sequencing is reported as `refused`.
     outcome: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     batch: Option<u64>,
@@ -221,7 +224,7 @@ impl From<&Answer> for OutcomeView {
     }
 }
 
-/// The result of one of several submissions.
+/// The result of one submission in a request that contains several submissions.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = SubmissionResult)]
 pub struct SubmissionView {
@@ -243,19 +246,19 @@ impl From<&SubmissionResult> for SubmissionView {
     }
 }
 
-/// The response to a submission, or to several.
+/// The response to a request that contains one or more submissions.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Submitted)]
 pub struct SubmitResponseView {
-    /// The outcomes, if the request used `transactions`.
+    /// The outcome of each transaction, if the request used the `transactions` field.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub outcomes: Vec<OutcomeView>,
-    /// The results, if the request used `submissions`.
+    /// The result of each submission, if the request used the `submissions` field.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub results: Vec<SubmissionView>,
 }
 
-/// The Merkle log at a given size.
+/// The size of the transaction log, and its Merkle root at that size.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = LogSize)]
 #[expect(missing_docs, reason = "the comment of a field is part of the OpenAPI document")]

@@ -1,4 +1,4 @@
-//! Views of outputs, terms, events and updates.
+//! JSON representations of outputs, settlement terms, events and per-batch updates.
 
 use ledger::view::LiveOutput;
 use ledger::{Contract, Leg, LogTime, Party, SettlementEvent, SettlementReference, Terms, TermsId};
@@ -9,11 +9,11 @@ use utoipa::ToSchema;
 use crate::outcomes::{HeadView, RecordView};
 use crate::to_views;
 
-/// The content of an output.
+/// The content of a transaction output, which is a position, a grant or an allocation.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Contract)]
 pub struct ContractView {
-    /// `position`, `grant` or `allocation`.
+    /// The kind of output: `position`, `grant` or `allocation`.
     kind: &'static str,
     symbol: String,
     issuer: String,
@@ -23,7 +23,8 @@ pub struct ContractView {
     /// The quantity of a position or allocation, in minor units.
     #[serde(skip_serializing_if = "Option::is_none")]
     quantity: Option<String>,
-    /// The id of the terms. This field and those that follow apply only to allocations.
+    /// The id of the terms to which an allocation is locked. Only allocations have `terms`, `leg`, `payer`, `return_to`
+    /// and `expires_at_ms`.
     #[serde(skip_serializing_if = "Option::is_none")]
     terms: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -81,7 +82,7 @@ impl From<&LiveOutput> for OutputView {
     }
 }
 
-/// A page of holdings.
+/// A page of an owner's unspent outputs.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Holdings)]
 pub struct HoldingsView {
@@ -97,7 +98,7 @@ impl From<&Holdings> for HoldingsView {
     }
 }
 
-/// One payment.
+/// One leg of a settlement: a payment of one asset from a payer to a receiver.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Leg)]
 pub struct LegView {
@@ -121,7 +122,7 @@ impl From<&Leg> for LegView {
     }
 }
 
-/// Legs that settle atomically. For refunded terms, only the id is available.
+/// Settlement terms: a list of legs that settle atomically. For refunded terms, only the id is available.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Terms)]
 pub struct TermsView {
@@ -138,7 +139,7 @@ impl From<&Terms> for TermsView {
     }
 }
 
-/// Terms with the allocations locked to them.
+/// A proposal: settlement terms, and the allocations that hold funds in escrow for them.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Proposal)]
 pub struct ProposalView {
@@ -181,11 +182,11 @@ impl ProposalsView {
     }
 }
 
-/// Whether terms are open, or how they ended.
+/// The status of settlement terms: open, settled, withdrawn, rejected or expired.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = TermsStatus)]
 pub struct TermsStatusView {
-    /// `open`, `settled`, `withdrawn`, `rejected` or `expired`. Only `settled` is final.
+    /// The status of the terms: `open`, `settled`, `withdrawn`, `rejected` or `expired`. Only `settled` is final.
     status: &'static str,
     terms: TermsView,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -231,13 +232,13 @@ impl From<&(Party, SettlementReference)> for PartyReferenceView {
     }
 }
 
-/// An effect of a committed transaction.
+/// An event, such as a payment or a settlement, that a committed transaction caused.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Event)]
 pub struct EventView {
     transaction: String,
     sequence: u64,
-    /// `paid`, `issued`, `proposed`, `settled`, `rejected`, `withdrawn` or `expired`.
+    /// The kind of event: `paid`, `issued`, `proposed`, `settled`, `rejected`, `withdrawn` or `expired`.
     kind: &'static str,
     terms: Option<String>,
     legs: Vec<LegView>,
@@ -257,7 +258,7 @@ impl From<&SettlementEvent> for EventView {
     }
 }
 
-/// The issuer's description of an asset.
+/// An asset's name and decimal places, as declared by its issuer.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Asset)]
 pub struct AssetDescriptionView {
@@ -266,7 +267,8 @@ pub struct AssetDescriptionView {
     name: String,
     /// The number of decimal places. With 2, one unit is 100 minor units.
     decimals: u8,
-    /// Whether the asset was used before it was described, and so was counted in minor units. Null if unknown.
+    /// Whether the asset was used before its issuer declared its decimal places. If so, earlier amounts were written in
+    /// minor units. Null if unknown.
     used_before_description: Option<bool>,
 }
 
@@ -309,7 +311,7 @@ pub struct UpdateView {
     consumed: Vec<ConsumedOutputView>,
     records: Vec<RecordView>,
     proposals: Vec<ProposalView>,
-    /// The events that have a reference.
+    /// The batch's events that carry a settlement reference.
     referenced: Vec<EventView>,
 }
 

@@ -25,13 +25,13 @@ impl From<&Quorum> for KeyQuorumView {
     }
 }
 
-/// The keys that act for a party.
+/// A signing policy: the keys and thresholds that act for a party.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Policy)]
 pub struct PolicyView {
     spend: KeyQuorumView,
     admin: KeyQuorumView,
-    /// Keys that can only read.
+    /// The keys that can read the party's data but cannot sign transactions.
     readers: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     recovery: Option<KeyQuorumView>,
@@ -51,24 +51,25 @@ impl From<&Policy> for PolicyView {
     }
 }
 
-/// A recovery that the admin keys can still veto.
+/// A pending key recovery, which the party's admin keys can still veto.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = PendingRecovery)]
 pub struct PendingRecoveryView {
     attempt: u64,
     policy: PolicyView,
     started_at_ms: u64,
-    /// The time until the recovery can complete, as of the returned head.
+    /// The time left before the key recovery can complete, in milliseconds. It is measured at the ledger head in the
+    /// same response.
     remaining_ms: u64,
 }
 
-/// A party's current policy.
+/// A party's current signing policy, and any pending key recovery.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = PolicyStatus)]
 pub struct PolicyStatusView {
     party: String,
     head: HeadView,
-    /// The number of the party's policy changes.
+    /// The number of changes to the party's signing policy so far.
     revision: u64,
     /// The id of the current policy: its version, a hyphen and its hash.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -83,8 +84,8 @@ pub struct PolicyStatusView {
 }
 
 impl PolicyStatusView {
-    /// Creates the view of a party's policy state at `head`. `clock_ms` is the value of the recovery clock at that
-    /// head.
+    /// Creates the view of a party's signing policy at `head`. `clock_ms` is the time at that head on the clock for key
+    /// recovery delays, and determines how long a pending recovery must still wait.
     #[must_use]
     pub fn new(party: &Party, state: Option<&PolicyState>, head: &Head, clock_ms: u64) -> Self {
         let pending_recovery = state.and_then(|state| {
@@ -112,17 +113,17 @@ impl PolicyStatusView {
 #[schema(as = PolicyChange)]
 pub struct PolicyChangeView {
     party: String,
-    /// `set`, `start_recovery`, `veto` or `complete_recovery`.
+    /// The kind of policy change: `set`, `start_recovery`, `veto` or `complete_recovery`.
     action: &'static str,
     /// The id of the policy to which the change applies; absent for the first policy.
     #[serde(skip_serializing_if = "Option::is_none")]
     previous: Option<String>,
-    /// The number of the recovery attempt.
+    /// The sequence number of the key recovery attempt that this change concerns.
     #[serde(skip_serializing_if = "Option::is_none")]
     attempt: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     policy: Option<PolicyView>,
-    /// The keys that signed.
+    /// The public keys that signed the policy change.
     keys: Vec<String>,
     canonical: String,
 }

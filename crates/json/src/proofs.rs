@@ -35,7 +35,7 @@ impl From<&Frontier> for FrontierView {
     }
 }
 
-/// The software versions that produced a verdict.
+/// The versions of the checker, encoder and solver that produced a prover's verdict.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Versions)]
 pub struct VersionsView {
@@ -50,7 +50,7 @@ impl From<&Versions> for VersionsView {
     }
 }
 
-/// Statistics on the work done to reach a verdict.
+/// Statistics on the work that a prover did to reach its verdict.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Statistics)]
 pub struct StatisticsView {
@@ -95,7 +95,7 @@ pub struct AttestationView {
     prover: String,
     hash: String,
     predecessor: String,
-    /// `PROVED`, `REFUTED` or `INCONCLUSIVE`.
+    /// The prover's verdict: `PROVED`, `REFUTED` or `INCONCLUSIVE`.
     verdict: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     why: Option<String>,
@@ -138,7 +138,7 @@ impl AttestationView {
     }
 }
 
-/// The attestations of one batch.
+/// The attestations that cover one batch.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = BatchAttestations)]
 #[expect(missing_docs, reason = "the comment of a field is part of the OpenAPI document")]
@@ -152,11 +152,11 @@ pub struct BatchAttestationsView {
 #[expect(missing_docs, reason = "the comment of a field is part of the OpenAPI document")]
 pub struct AttestationsView {
     pub attestations: Vec<AttestationView>,
-    /// The `from` value for the next page, if there is one.
+    /// The value of the `from` parameter that requests the next page, if there is a next page.
     pub next: Option<u64>,
 }
 
-/// A batch's bundle, outcomes, consumed outputs and head.
+/// The data that a prover needs to check one batch: the bundle, outcomes, consumed outputs and ledger head.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Evidence)]
 #[expect(missing_docs, reason = "the comment of a field is part of the OpenAPI document")]
@@ -202,7 +202,7 @@ impl From<&ProverStatus> for ProverView {
     }
 }
 
-/// The proof progress of the ledger.
+/// A summary of how much of the ledger the provers have proved.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = ProofStatus)]
 pub struct ProofStatusView {
@@ -210,13 +210,14 @@ pub struct ProofStatusView {
     attested_batch: u64,
     required: u16,
     provers: Vec<ProverView>,
-    /// Unproved batches that were skipped or pruned. They hold back attestation and pruning. Empty before protocol 12.
+    /// The ranges of batches that were skipped or pruned without a proof. These gaps prevent `attested_batch` and
+    /// pruning from advancing. The list is empty before protocol version 12.
     gaps: Vec<BatchRangeView>,
     /// Unproved batches that the operator or the governors have acknowledged.
     acknowledged_gaps: Vec<BatchRangeView>,
 }
 
-/// Consecutive batches, including the first and the last.
+/// An inclusive range of batch numbers.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = BatchRange)]
 pub struct BatchRangeView {

@@ -1,4 +1,4 @@
-//! The view of a receipt.
+//! The JSON representation of a transaction receipt.
 
 use ledger::Receipt;
 use ledger::description::SignedDescription;
@@ -11,7 +11,7 @@ use crate::outcomes::{RecordView, SignedHeadView};
 use crate::outputs::EventView;
 use crate::{canonical_hex, to_strings, to_views};
 
-/// The proof of an outcome, for `seriatim verify receipt`.
+/// A receipt that proves a transaction's outcome. It can be checked with `seriatim verify receipt`.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Receipt)]
 pub struct ReceiptView {
@@ -19,7 +19,7 @@ pub struct ReceiptView {
     inclusion: Vec<String>,
     signed_head: SignedHeadView,
     canonical: String,
-    /// The encoded transaction, which contains the references.
+    /// The transaction's canonical encoding in hexadecimal, which includes the parties' references.
     #[serde(skip_serializing_if = "Option::is_none")]
     transaction_canonical: Option<String>,
     /// The transaction's events.
@@ -49,7 +49,7 @@ impl From<&Receipt> for ReceiptView {
 }
 
 impl ReceiptView {
-    /// Adds the descriptions of the transaction's assets.
+    /// Adds the signed descriptions (names and decimal places) of the transaction's assets to the receipt.
     #[must_use]
     pub fn with_descriptions(self, descriptions: &[SignedDescription]) -> Self {
         Self { descriptions: (!descriptions.is_empty()).then(|| canonical_hex(&descriptions)), ..self }

@@ -1,4 +1,5 @@
-//! Runs calls to a vendor's library on detached threads. A call cannot be cancelled, so one that hangs is abandoned.
+//! Runs calls to a vendor's PKCS#11 library on detached threads. Calls cannot be cancelled, so a hung call is
+//! abandoned.
 
 use std::sync::{Arc, mpsc};
 use std::thread;
@@ -13,7 +14,7 @@ const THREADS_MAX: usize = 32;
 /// The delay before an unresponsive token is retried. It is multiplied by the number of calls that still hang.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// The running calls to one token. Clones share the state.
+/// Runs calls to one PKCS#11 token on detached threads, and tracks the calls in flight. Clones share their state.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct CallRunner(Arc<Mutex<CallState>>);
 
@@ -36,7 +37,7 @@ impl CallState {
 }
 
 impl CallRunner {
-    /// Starts `call`, and passes its result to `deliver`.
+    /// Starts `call` on a detached thread, and passes its result to the `deliver` callback.
     pub(crate) fn start<T>(
         &self,
         timeout: Duration,

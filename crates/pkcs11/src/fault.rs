@@ -14,10 +14,10 @@ pub enum Fault {
         "the PKCS#11 module cannot be loaded ({0}): check module-path, the libraries that the module needs, and its configuration"
     )]
     Module(String),
-    /// No token matches. Lists the labels of the tokens that are present.
+    /// No token matches the URI. Contains the labels of the tokens that are present.
     #[error("no token matches the URI (tokens present: {0:?}): connect the token, or correct the URI")]
     NoToken(Vec<String>),
-    /// A call has exceeded its deadline.
+    /// The token did not respond to a call before the deadline.
     #[error("the token is not responding: check the connection to the HSM, or allow more time with x-timeout=SECONDS")]
     Unresponsive,
     /// Several tokens match the URI.
@@ -31,7 +31,7 @@ pub enum Fault {
     /// Several private keys match the URI.
     #[error("{0} private keys match the URI: select one with object= or id=")]
     AmbiguousKey(usize),
-    /// The key exists, but is unsuitable.
+    /// The key cannot be used, for example because its algorithm is unsupported. Contains the reason.
     #[error("{0}")]
     Unusable(&'static str),
     /// The PIN is not available.
@@ -40,13 +40,14 @@ pub enum Fault {
     /// The token has rejected the PIN.
     #[error("the token rejected the PIN: correct it, because repeated failures lock the token")]
     WrongPin,
-    /// The token has rejected this PIN before. Names the file that records this, if one could be written.
+    /// The PIN was not sent, because the token has rejected it before. Contains the path of the file that records the
+    /// rejection, if that file could be written.
     #[error(
         "the token rejected the PIN earlier, so it was not sent again: save the correct PIN in its file, or permit one more attempt with `seriatim key --retry-pin URI`, which {}",
         .0.as_ref().map_or("requires a restart of this process".to_owned(), |file| format!("empties {}", file.display()))
     )]
     WrongPinEarlier(Option<std::path::PathBuf>),
-    /// The token is locked, or one more failure would lock it.
+    /// The token's PIN is locked or expired, or one more failed login would lock it.
     #[error(
         "the token's PIN is locked, expired or on its last attempt: log in or reset the PIN with the vendor's tool"
     )]
@@ -106,8 +107,8 @@ impl From<Error> for Fault {
     }
 }
 
-/// Formats an error as the PKCS#11 function and its return code. The library's own message is a whole paragraph of the
-/// specification.
+/// Formats an error as the name of the PKCS#11 function and its return code, because the `cryptoki` crate's own message
+/// is a whole paragraph long.
 pub(crate) fn describe(error: &Error) -> String {
     if let Error::Pkcs11(code, function) = error {
         return format!("C_{function:?} returned {code:?}");

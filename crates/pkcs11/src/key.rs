@@ -13,8 +13,8 @@ use tokio::sync::oneshot;
 use crate::token::{Access, Token};
 use crate::{Algorithm, Fault, Uri, object};
 
-/// The message that is signed to test a key pair. Its first 16 bytes differ from those of every message that the ledger
-/// accepts.
+/// The message that is signed to test a key pair. Its signature authorises nothing, because no message that the ledger
+/// accepts starts with the same 16 bytes.
 pub const TEST_MESSAGE: [u8; 48] = *b"seriatim keytest: this text authorises no action";
 /// The pause between two health checks of a key.
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -69,7 +69,7 @@ impl TokenKey {
     /// Logs in, and checks that the token has a suitable private key. Blocks for up to the URI's timeout.
     ///
     /// # Errors
-    /// If the login fails, or the URI does not select exactly one suitable key.
+    /// Fails if the login fails, or if the URI does not select exactly one suitable key.
     pub fn open(uri: &Uri) -> Result<Self, Fault> {
         Self::connect(uri, Access::ReadOnly, uri.timeout, object::find_private_key)
     }
@@ -99,10 +99,12 @@ impl TokenKey {
     /// Signs a message. The signature is verified, and has the form that the ledger accepts.
     ///
     /// # Errors
-    /// If the token does not respond in time, or fails even after reconnecting. A later call reconnects again.
+    /// Fails if the token does not respond in time, or returns an error even after a reconnection. The next call tries
+    /// to reconnect again.
     pub async fn sign(&self, message: [u8; 48]) -> Result<Signature, Fault> {
         let (permit, key) = (Arc::clone(&self.token().permits).acquire_owned().await, self.clone());
-        // A separate task records the result even if the caller stops waiting and uses another key.
+        // Sign in a separate task, so that the key's health is updated even if the caller stops waiting and uses
+        // another key.
         let signing = tokio::spawn(async move {
             let (_permit, result) = (permit, key.call(move |key, token| key.sign(token, &message)).await);
             let mut health = key.0.health.lock();
@@ -118,7 +120,8 @@ impl TokenKey {
         let mut health = self.0.health.lock();
         if health.next_check.is_none_or(|due| due <= Instant::now()) {
             health.next_check = Some(Instant::now() + self.0.uri.timeout + HEALTH_CHECK_INTERVAL);
-            // A health check must not trigger a prompt on a PIN pad.
+            // Request a test signature only if a PIN source is configured, because a health check must not trigger a
+            // prompt on a PIN pad.
             drop(tokio::spawn(self.clone().check_health(health.signing_error.is_some() && self.0.uri.pin.is_some())));
         }
         health.connection_error.clone().or_else(|| health.signing_error.clone())

@@ -1,4 +1,5 @@
-//! A vendor's library and its sessions. PKCS#11 shares both within a process, so this state is global.
+//! Loads a vendor's PKCS#11 library and pools its sessions. This state is global, because PKCS#11 shares the library
+//! and its sessions across the whole process.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -19,9 +20,10 @@ use crate::fault::describe;
 use crate::uri::{PinSource, trim_padding};
 use crate::{Fault, Uri};
 
-/// How long closing sessions may delay the exit of a process.
+/// The timeout for closing PKCS#11 sessions, which limits how long they can delay the process's exit.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a search that has found its token still waits for other slots, to detect an ambiguous URI.
+/// How long to wait for the remaining slots after a matching token is found, in order to detect a URI that matches
+/// several tokens.
 const OTHER_SLOTS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The minimum interval between two resets of the vendor's library.
 const RESET_INTERVAL: Duration = Duration::from_secs(1);
@@ -37,12 +39,15 @@ static MODULES: Mutex<BTreeMap<(u32, PathBuf), Arc<Module>>> = Mutex::new(BTreeM
 pub(crate) struct Module {
     path: PathBuf,
     library: OnceLock<Pkcs11>,
-    /// Whether this crate initialised the library. If other code in the process did, it is never finalised here.
+    /// Whether this crate initialised the PKCS#11 library. This crate never finalises a library that other code in the
+    /// process initialised.
     is_owned: AtomicBool,
-    /// Whether this crate initialised the library before a fork. The child then finalises it only after a failure.
+    /// Whether this crate initialised the library in a parent process, before a fork. If so, the child process
+    /// finalises the library only to recover from a failure.
     is_inherited: bool,
     initialization: Mutex<()>,
-    /// A lock that is held shared during a call, and exclusively while the library is finalised.
+    /// Prevents the library from being finalised during a call. Calls take the read lock, and finalisation takes the
+    /// write lock.
     in_use: RwLock<()>,
     last_reset: Mutex<Option<Instant>>,
     slots: Mutex<BTreeMap<u64, Arc<SlotState>>>,
@@ -55,7 +60,7 @@ pub(crate) struct Module {
 #[derive(Debug, Default)]
 pub(crate) struct SlotState {
     searches: CallRunner,
-    /// The PIN source of the last login. Locked during a login.
+    /// The PIN source that the last login to this slot used. The mutex is held throughout a login.
     pub(crate) login_pin_source: Mutex<Option<PinSource>>,
 }
 
@@ -107,8 +112,9 @@ impl Module {
         Arc::clone(self.slots.lock().entry(slot.id()).or_default())
     }
 
-    /// Finalises the library, because many modules reconnect or detect tokens only when they are initialised. Does nothing
-    /// during another call, so that a token that hangs cannot block the others.
+    /// Resets the library by finalising it, because many modules reconnect or detect tokens only during initialisation.
+    /// Returns whether the library was reset. Skips the reset while a call is in flight, so that a hung token cannot
+    /// block other tokens.
     pub(crate) fn reset(&self) -> bool {
         let Some(_exclusive) = self.in_use.try_write() else { return false };
         let mut last = self.last_reset.lock();

@@ -1,4 +1,4 @@
-//! Key pairs in a token: finding, generating and signing.
+//! Finds and generates key pairs in a PKCS#11 token, and signs with them.
 
 use aws_lc_rs::digest::{SHA256, digest};
 use cryptoki::mechanism::Mechanism;
@@ -12,7 +12,8 @@ use crate::{Fault, Uri};
 
 /// The DER encoding of the object identifier 1.3.101.112 (RFC 8410).
 const ED25519_OID: &[u8] = &[0x06, 0x03, 0x2b, 0x65, 0x70];
-/// The curve's name as a DER string (PKCS#11 3.0). YubiHSM 2 accepts only this form.
+/// The name of the Ed25519 curve as a DER string (PKCS#11 3.0). YubiHSM 2 accepts only the name, not the object
+/// identifier.
 const ED25519_NAME: &[u8] = b"\x13\x0cedwards25519";
 /// The DER encoding of the object identifier 1.3.6.1.4.1.11591.15.1, which Luna HSMs use.
 const ED25519_LEGACY_OID: &[u8] = &[0x06, 0x09, 0x2b, 0x06, 0x01, 0x04, 0x01, 0xda, 0x47, 0x0f, 0x01];
@@ -24,9 +25,9 @@ const UNSUPPORTED_ALGORITHM: Fault =
 /// A signature algorithm that the ledger accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Algorithm {
-    /// Ed25519, for founding keys and policy keys.
+    /// Ed25519, which can be used for a party's founding key and for the keys in a signing policy.
     Ed25519,
-    /// ECDSA on P-256 with SHA-256, for policy keys only.
+    /// ECDSA on P-256 with SHA-256, which can be used only for the keys in a signing policy.
     P256,
 }
 
@@ -40,7 +41,8 @@ impl Algorithm {
 
 pub(crate) fn find_private_key(session: &Session, uri: &Uri) -> Result<ObjectHandle, Fault> {
     let private = find(session, uri, ObjectClass::PRIVATE_KEY)?;
-    // Ignore errors, because not every module supports this attribute.
+    // Refuse a key that needs the PIN for every signature. Read errors are ignored, because not every module supports
+    // this attribute.
     if let Ok([Attribute::AlwaysAuthenticate(true)]) =
         session.get_attributes(private, &[AttributeType::AlwaysAuthenticate]).as_deref()
     {
@@ -78,7 +80,8 @@ fn find(session: &Session, uri: &Uri, class: ObjectClass) -> Result<ObjectHandle
     }
 }
 
-/// Reads the public half of a key pair. Tools link the two halves by id, by label or by both.
+/// Reads the public key that belongs to a private key. Depending on the tool that created them, the two objects share
+/// an id, a label or both.
 pub(crate) fn public_key(session: &Session, private: ObjectHandle) -> Result<PublicKey, Fault> {
     let algorithm = algorithm_of(session, private)?;
     let mut identifiers = session.get_attributes(private, &[AttributeType::Id, AttributeType::Label])?;
@@ -118,7 +121,7 @@ pub(crate) fn generate(session: &Session, uri: &Uri, algorithm: Algorithm) -> Re
     let label = label.ok_or_else(|| Fault::Uri("name the new key with object=LABEL".to_owned()))?;
     let id = uri.attribute("id").map_or_else(|| session.generate_random_vec(16), Ok)?;
     let identifiers = [Label(label), Id(id)];
-    // A second key with the same label or id would make the first key's URI ambiguous.
+    // Refuse a label or id that is already in use, because a duplicate would make the existing key's URI ambiguous.
     for name in &identifiers {
         if !session.find_objects(&[Attribute::Class(ObjectClass::PRIVATE_KEY), name.clone()])?.is_empty() {
             return Err(Fault::Unusable("another key already has this label or id: choose a different one"));
@@ -132,7 +135,8 @@ pub(crate) fn generate(session: &Session, uri: &Uri, algorithm: Algorithm) -> Re
     let private =
         [&identifiers[..], &usage, &[Token(true), Private(true), Sensitive(true), Extractable(false)]].concat();
     let mut refusal = None;
-    // CloudHSM requires public keys to be private objects, whereas nShield and YubiHSM 2 forbid that.
+    // Try the public key both with and without `CKA_PRIVATE`, because CloudHSM requires that attribute, whereas nShield
+    // and YubiHSM 2 forbid it.
     for (curve, is_private) in
         [false, true].into_iter().flat_map(|is_private| curves.iter().map(move |curve| (curve, is_private)))
     {

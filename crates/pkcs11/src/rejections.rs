@@ -1,6 +1,7 @@
 //! Records PIN rejections in one file per token, so that no process sends a rejected PIN again.
 //!
-//! Each line names a PIN source, with a file's inode and modification time. Nothing is derived from the PIN, not even its length.
+//! Each line identifies the source of a rejected PIN: an environment variable, or a file with its inode and
+//! modification time. Nothing derived from the PIN is stored, not even its length.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -18,7 +19,8 @@ use crate::Fault;
 use crate::uri::PinSource;
 
 static FALLBACK_DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
-/// PIN rejections that could not be written to disk, as pairs of file name and line.
+/// The PIN rejections that could not be written to disk. Each entry is the name of the token's rejection file and the
+/// line that should have been appended.
 static UNSAVED_REJECTIONS: Mutex<BTreeSet<(String, String)>> = Mutex::new(BTreeSet::new());
 
 /// Sets where rejected PINs are recorded if the user has no writable home directory, as in most containers.
@@ -56,7 +58,8 @@ impl RejectedPins {
         Self { file: directories.into_iter().flatten().find_map(open), name }
     }
 
-    /// Fails if the token has rejected this version of a PIN source.
+    /// Fails if the token has already rejected this PIN. `version` comes from `pin_source_version`, and identifies the
+    /// file or environment variable that supplies the PIN.
     pub(crate) fn check(&mut self, version: &str) -> Result<(), Fault> {
         if UNSAVED_REJECTIONS.lock().contains(&(self.name.clone(), version.to_owned())) {
             return Err(Fault::WrongPinEarlier(None));

@@ -111,7 +111,7 @@ impl Token {
 
     /// Finds the token, and runs `call`. After a failure, resets the module and tries once more.
     pub(crate) fn with_slot<T>(&self, call: impl Fn(Slot, &TokenInfo) -> Result<T, Fault>) -> Result<T, Fault> {
-        // Some modules report a token that has disappeared as empty.
+        // Treat a missing key as a lost connection too, because some modules report a disconnected token as empty.
         let is_lost = |fault: &Fault| fault.is_transient() || *fault == Fault::NoKey;
         let attempt = || {
             let _reset_guard = self.module.prevent_reset();
@@ -164,7 +164,8 @@ impl Token {
             }
         };
         version.as_deref().map_or(Ok(()), |version| rejections.check(version))?;
-        // Another process may have used an attempt while this one waited for the lock.
+        // Read the PIN flags again, because another process may have used up a login attempt while this process waited
+        // for the lock.
         let token = self.module.token_info(slot)?;
         if token.user_pin_locked() || token.user_pin_final_try() {
             return Err(Fault::PinLocked);
@@ -176,7 +177,8 @@ impl Token {
             }
             Err(error) => Fault::from(error),
         };
-        // Some modules report a wrong PIN as a general error, but still count it.
+        // Check whether the token counted a failed login attempt, because some modules report a wrong PIN as a general
+        // error.
         let was_counted = |after: TokenInfo| {
             after.user_pin_final_try() || (after.user_pin_count_low() && !token.user_pin_count_low())
         };

@@ -54,7 +54,7 @@ impl Uri {
         text.trim_start().get(..SCHEME.len()).is_some_and(|start| start.eq_ignore_ascii_case(SCHEME))
     }
 
-    /// Returns the token's name for messages to operators. The name does not identify a key.
+    /// Returns the token's name for use in messages to operators. The name omits the attributes that select a key.
     pub fn token_name(&self) -> String {
         let name = ["token", "serial", "slot-id"].iter().find_map(|attribute| self.path.get(attribute));
         name.map_or_else(
@@ -63,8 +63,8 @@ impl Uri {
         )
     }
 
-    /// Returns the URI without the attributes that select a key. All keys with the same token and login share the
-    /// result.
+    /// Returns the URI without the attributes that select a key. The result is the same for all keys that share a token
+    /// and login settings.
     pub(crate) fn without_key(&self) -> Self {
         let mut token = self.clone();
         token.path.retain(|name, _| !["object", "id", "type"].contains(name));
@@ -75,7 +75,7 @@ impl Uri {
         self.path.get(name).cloned()
     }
 
-    /// Whether the attribute is absent or has this value.
+    /// Returns whether the URI either omits the attribute `name` or sets it to `value`.
     pub(crate) fn matches_attribute(&self, name: &str, value: &str) -> bool {
         self.path.get(name).is_none_or(|expected| expected == trim_padding(value).as_bytes())
     }

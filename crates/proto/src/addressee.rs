@@ -13,7 +13,7 @@ use crate::{ConversionFault, Problem, ProblemKind, convert, wire};
 const LEDGER_KEY: &str = "seriatim-ledger";
 /// The metadata key for the ledger's incarnation, in hexadecimal.
 const INCARNATION_KEY: &str = "seriatim-incarnation";
-/// The resource kind in [`Problem::resource`] that marks a [`LedgerMismatch`].
+/// The tag in an error's [`Problem::resource`] field that identifies the error as a [`LedgerMismatch`].
 const MISMATCH_RESOURCE: &str = "ledger-mismatch";
 
 /// The target of a call: a ledger and, if known, its incarnation. A cluster gets a new incarnation when it is formed or
@@ -24,7 +24,7 @@ pub struct Addressee {
     incarnation: Option<[u8; 16]>,
 }
 
-/// How the ledger that the nodes serve differs from the ledger that the client expects.
+/// The kind of mismatch between the ledger that a client expects and the ledger that the nodes serve.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LedgerMismatch {
@@ -37,7 +37,8 @@ pub enum LedgerMismatch {
 }
 
 impl Addressee {
-    /// Creates an addressee for `ledger`. If `incarnation` is `None`, any incarnation matches.
+    /// Creates a call target for `ledger`. If `incarnation` (the random id of a formed or restored cluster) is `None`,
+    /// any incarnation matches.
     #[must_use]
     pub const fn new(ledger: ClusterId, incarnation: Option<[u8; 16]>) -> Self {
         Self { ledger, incarnation }
@@ -49,7 +50,7 @@ impl Addressee {
         self.ledger
     }
 
-    /// The ledger's incarnation.
+    /// Returns the ledger's incarnation, if known: the random id that a cluster gets when it is formed or restored.
     #[must_use]
     pub const fn incarnation(&self) -> Option<[u8; 16]> {
         self.incarnation
@@ -80,7 +81,7 @@ impl Addressee {
         }
     }
 
-    /// Returns the ledger that a node reports serving.
+    /// Reads the id and incarnation of a node's ledger from the node's cluster information.
     ///
     /// # Errors
     /// If a field has the wrong length.
@@ -95,8 +96,8 @@ impl Addressee {
         })
     }
 
-    /// Checks that a node that serves this ledger may handle a call addressed to `requested`. `name` is the ledger's
-    /// name, for error messages.
+    /// Checks that a call's target (`requested`) matches the ledger that the node serves (`self`). `name` is the
+    /// ledger's name, for error messages.
     ///
     /// # Errors
     /// If the ledger or incarnation does not match. The call has had no effect, and can be retried on another node.
@@ -110,7 +111,8 @@ impl Addressee {
                 let message = format!("the node serves incarnation {served} of ledger {name:?}, not {requested}");
                 Err(LedgerMismatch::OtherIncarnation.problem(ProblemKind::Unreachable, message))
             }
-            // A lagging member cannot be distinguished from a node of the cluster that existed before a restore.
+            // Report `Starting` rather than a mismatch, because a node without an incarnation may be either a lagging
+            // member or a node from before a restore.
             (None, Some(requested)) => {
                 let message = format!("the node has not reached incarnation {requested} of ledger {name:?}");
                 Err(Problem::new(ProblemKind::Starting, message))

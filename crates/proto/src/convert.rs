@@ -77,6 +77,6 @@ impl ConversionFault {
     }
 }
 
-/// The name of [`ProverStatus`] in release 0.1.0.
+/// A deprecated alias of [`ProverStatus`], for compatibility with release 0.1.0.
 #[deprecated = "use `ProverStatus`"]
 pub type Prover = ProverStatus;

@@ -4,7 +4,7 @@ use ledger::Party;
 
 use crate::{Problem, ProblemKind};
 
-/// The resource kind in [`Problem::resource`] that marks a read credential error.
+/// The tag in an error's [`Problem::resource`] field that identifies the error as a refusal of read credentials.
 const CREDENTIAL_RESOURCE: &str = "pass";
 const RESUME_PREFIX: &str = "resume-at-";
 const BLOCKED_RESOURCE: &str = "blocked-party";
@@ -16,8 +16,8 @@ pub enum CredentialRefusal {
     Needed,
     /// A read credential has expired, is forged, or is for another ledger.
     Invalid,
-    /// A stream was closed because its read credential is no longer valid, or because the ledger became private. All
-    /// batches before this batch have been delivered.
+    /// A stream was closed because its read credential is no longer valid, or because the ledger became private.
+    /// Contains the batch at which to resume; all earlier batches have been delivered.
     StreamEnded(u64),
 }
 
@@ -48,7 +48,8 @@ impl CredentialRefusal {
     }
 }
 
-/// Creates the error for a party that is blocked because a restore undid a change of its keys.
+/// Creates the error that reports a blocked party. A party is blocked if restoring the ledger from a backup undid a
+/// change of its keys.
 #[must_use]
 pub fn blocked_party_problem(party: &Party) -> Problem {
     let message = format!(

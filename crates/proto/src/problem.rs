@@ -19,7 +19,7 @@ use tonic::Code;
 
 use crate::wire;
 
-/// Whether a retry can help.
+/// Whether and where a failed request should be retried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Retry {
     /// Do not retry, because the same request would fail again.
@@ -73,15 +73,15 @@ macro_rules! problems {
     };
 }
 
-/// The code of `ValidityTooLong`, the only rejection that depends on log time but gives the transaction no log
-/// position.
+/// The error code of `ValidityTooLong`. This rejection is a special case: it depends on log time, but the transaction
+/// is not sequenced.
 const VALIDITY_TOO_LONG: u16 = 201;
-/// The kind of resource in a problem that reports a pruned outcome.
+/// The tag in an error's [`Problem::resource`] field that indicates that a transaction's outcome has been pruned.
 const OUTCOME_RESOURCE: &str = "outcome";
 /// The lowest code of a node or network error. Lower codes are rejections by the ledger.
 const FIRST_CODE: usize = 300;
 
-/// An entry in the catalogue of problems.
+/// The catalogue entry that describes one kind of node or network error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProblemEntry {
     /// The enum variant that this entry describes.
@@ -90,7 +90,7 @@ pub struct ProblemEntry {
     pub code: u16,
     /// The error's name, as used in source code and on the wire.
     pub name: &'static str,
-    /// The cause, as a sentence.
+    /// A sentence that explains the cause of the error.
     pub meaning: &'static str,
     /// Advice for the caller or the operator.
     pub advice: &'static str,
@@ -202,22 +202,22 @@ pub struct Violation {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{} {}: {message}", .kind.code(), .kind.name())]
 pub struct Problem {
-    /// The kind of problem.
+    /// The kind of error, which determines its code.
     pub kind: ProblemKind,
-    /// A human-readable description of this occurrence.
+    /// A human-readable description of this particular failure.
     pub message: String,
     /// How long to wait before a retry, if the node knows.
     pub retry_after: Option<Duration>,
-    /// With [`ProblemKind::PositionUnavailable`]: the first batch that is still available.
+    /// The first batch that is still available. Set only for [`ProblemKind::PositionUnavailable`].
     pub earliest_batch: Option<u64>,
-    /// With [`ProblemKind::BadRequest`]: the invalid fields.
+    /// The request's invalid fields. Set only for [`ProblemKind::BadRequest`].
     pub violations: Vec<Violation>,
     /// The kind and name of the resource that the error concerns, if relevant.
     pub resource: Option<(String, String)>,
 }
 
 impl Problem {
-    /// A problem of this kind. An oversized message is shortened.
+    /// Creates an error of the given kind, and shortens `message` if it exceeds the size limit.
     pub fn new(kind: ProblemKind, message: impl Into<String>) -> Self {
         let message = abridged(message.into(), MESSAGE_BYTES_MAX);
         Self { kind, message, retry_after: None, earliest_batch: None, violations: Vec::new(), resource: None }
@@ -271,8 +271,8 @@ impl Problem {
         if is_pruned_outcome { Effect::Unknown } else { self.kind.entry().effect }
     }
 
-    /// Wraps this error for a write that may have taken effect. The result has code 304, except that a pruned outcome
-    /// keeps code 308, which tells callers not to retry.
+    /// Converts this error to `OutcomeUnknown` (304), for a write that may have taken effect. If the outcome was
+    /// pruned, the error remains `PositionUnavailable` (308), so that callers do not retry.
     #[doc(hidden)]
     #[must_use]
     pub fn with_unknown_outcome(self) -> Self {
@@ -352,14 +352,14 @@ pub enum Family {
     Wallet,
 }
 
-/// An entry in the combined catalogue of rejections, problems and refusals by wallets.
+/// An entry in the catalogue of all errors: ledger rejections, node and network errors, and wallet refusals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CatalogueEntry {
     /// The error number, which is never reused.
     pub code: u16,
     /// The error's name, as used in source code and on the wire.
     pub name: &'static str,
-    /// The cause, as a sentence.
+    /// A sentence that explains the cause of the error.
     pub meaning: &'static str,
     /// Advice for the caller or the operator.
     pub advice: &'static str,
@@ -394,7 +394,8 @@ impl CatalogueEntry {
     fn from_rejection(entry: &rejection::RejectionEntry) -> Self {
         let (family, grpc, http) = match entry.code {
             ..200 => (Family::Stateless, Code::InvalidArgument, 422),
-            // The transaction may still be sequenced later.
+            // Classify `ValidityTooLong` as stateless, because the transaction has no log position and may still be
+            // sequenced later.
             VALIDITY_TOO_LONG => (Family::Stateless, Code::Aborted, 409),
             200.. => (Family::Stateful, Code::Aborted, 409),
         };

@@ -1,4 +1,5 @@
-//! Computes when bytes arrive. All connections in one direction between two sites share that link's bandwidth.
+//! Computes the arrival time of data sent over emulated network links. All connections in one direction between two
+//! sites share that link's bandwidth.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -11,7 +12,7 @@ use crate::Topology;
 /// The maximum queueing delay on a link. A sender waits while the queue is longer, which emulates a router's buffer.
 const QUEUE_DELAY_MAX: Duration = Duration::from_millis(10);
 
-/// The links of a topology, with their queues.
+/// The emulated network links between sites, with the state of each link's send queue.
 #[derive(Debug, Default)]
 pub struct SiteLinks {
     topology: Topology,
@@ -25,7 +26,7 @@ impl SiteLinks {
         Self { topology, busy_until: Mutex::default() }
     }
 
-    /// The sites that the links connect.
+    /// Returns the topology, which defines the latency and bandwidth of each link.
     pub const fn topology(&self) -> &Topology {
         &self.topology
     }

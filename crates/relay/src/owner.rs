@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 
 use procfs::process::{FDTarget, Process};
 
-/// Finds which of `processes` opened the connection from `peer` to `local`, and returns the value paired with its
-/// process id. Blocks while it reads `/proc`.
+/// Finds the process that opened the connection from `peer` to `local`. `processes` pairs each candidate's process id
+/// with a value, and the matching value is returned. Blocks while it reads `/proc`.
 pub fn connection_owner<T>(
     peer: SocketAddr,
     local: SocketAddr,

@@ -41,15 +41,15 @@ impl Relay {
         Self { shared: Arc::new(shared), listeners: JoinSet::new() }
     }
 
-    /// Assigns the process `pid` to the site of the node or validator with this `index`. Unregistered processes belong
-    /// to the first site.
+    /// Records that the process `pid` runs the node or validator number `index`, which determines its emulated site.
+    /// Unregistered processes belong to the first site.
     pub fn register(&self, pid: u32, index: usize) {
         let site = self.shared.links.topology().site_of(index);
         self.shared.sites_by_pid.lock().unwrap_or_else(PoisonError::into_inner).insert(pid, site);
     }
 
-    /// Relays connections from `listen` to `target`, which is at the site of the node or validator with this `index`.
-    /// Returns the bound address.
+    /// Starts relaying connections from `listen` to `target`, and returns the bound address. `index` identifies the
+    /// target node or validator, and determines its emulated site.
     ///
     /// # Errors
     /// If the address cannot be bound.

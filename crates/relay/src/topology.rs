@@ -1,4 +1,4 @@
-//! The emulated sites, as given on the command line.
+//! The latency and bandwidth between emulated sites, as configured by `--rtt` and `--bandwidth`.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -7,10 +7,11 @@ use std::time::Duration;
 const SITES_DEFAULT: usize = 3;
 const SITES_MAX: usize = 5;
 const RTT_MAX: Duration = Duration::from_millis(500);
-/// The minimum bandwidth, in bytes per second. A slower link cannot carry the heartbeats.
+/// The minimum bandwidth of an emulated link, in bytes per second. A slower link cannot carry the cluster's heartbeats.
 const BANDWIDTH_MIN: u64 = 100_000;
 
-/// The links between the sites. Sites are counted from 0 here, and from 1 on the command line.
+/// The latency and bandwidth of the links between emulated sites. Sites are numbered from 0 in code, and from 1 on the
+/// command line.
 #[derive(Debug, Clone, Default, clap::Args)]
 #[command(about = None, long_about = None)]
 pub struct Topology {
@@ -25,12 +26,12 @@ pub struct Topology {
 }
 
 impl Topology {
-    /// Whether traffic has to pass through relays.
+    /// Returns whether latency or bandwidth is emulated, in which case traffic must pass through relays.
     pub const fn is_emulated(&self) -> bool {
         self.rtt.is_some() || self.bandwidth.is_some()
     }
 
-    /// Returns the site of the node or validator with this index.
+    /// Returns the emulated site that hosts the node or validator with this index. Sites are assigned round-robin.
     #[must_use]
     pub fn site_of(&self, index: usize) -> usize {
         let delayed = self.rtt.iter().flat_map(|rtt| rtt.pairs.keys());
@@ -44,7 +45,7 @@ impl Topology {
         rtt.pairs.values().chain(&rtt.default).max().map(Duration::as_millis)
     }
 
-    /// The names and values of the flags that were given.
+    /// Returns the name and value of the `--rtt` and `--bandwidth` flags, for each flag that was given.
     pub fn flags(&self) -> impl Iterator<Item = (&'static str, String)> {
         let rtt = self.rtt.iter().map(|rtt| ("rtt", rtt.text.clone()));
         rtt.chain(self.bandwidth.iter().map(|bandwidth| ("bandwidth", bandwidth.text.clone())))
@@ -58,7 +59,7 @@ impl Topology {
         self.bandwidth.as_ref()?.between(from, to)
     }
 
-    /// A topology from the values of `--rtt` and `--bandwidth`.
+    /// Parses a topology from the values of `--rtt` and `--bandwidth`.
     ///
     /// # Errors
     /// Returns a message that explains why a value is invalid.

@@ -51,7 +51,7 @@ pub(crate) async fn explain_error(PathParameter(code): PathParameter) -> Result<
     Ok(Json((&entry.ok_or_else(|| Problem::not_found("error", code))?).into()))
 }
 
-/// The name of an error family.
+/// Returns the name of an error category, as shown in the JSON field `family`.
 #[must_use]
 pub const fn family_name(family: Family) -> &'static str {
     match family {

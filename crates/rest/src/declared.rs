@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use crate::names::{truncate_name, unknown_name};
 use crate::problem::HttpFailure;
 
-/// The largest form, in bytes. It has to hold a transaction in hexadecimal.
+/// The size limit of a form body, in bytes. It must be large enough for a hex-encoded transaction.
 const FORM_BYTES_MAX: usize = 1024 * 1024;
 /// The size limit, in bytes, of a placeholder body such as `{}` on a route that accepts no body.
 const EMPTY_BODY_BYTES_MAX: usize = 64;
@@ -52,7 +52,8 @@ struct DeclaredRoute {
     body: DeclaredBody,
 }
 
-/// Makes the routes already added to `router` refuse undeclared inputs. `declare` is called on the first request.
+/// Adds middleware that refuses undeclared parameters and bodies to the existing routes of `router`. `declare` returns
+/// the accepted inputs, and is called on the first request.
 pub fn refuse_undeclared_inputs<S: Clone + Send + Sync + 'static>(
     router: Router<S>,
     declare: impl FnOnce() -> DeclaredRoutes + Send + 'static,
@@ -178,7 +179,7 @@ fn check_pairs(
 /// Refuses compressed bodies and dry-run headers. Other headers are ignored, because proxies add their own.
 fn check_headers(headers: &HeaderMap) -> Result<(), Problem> {
     let is_plain = |value: &header::HeaderValue| {
-        // Some clients put their charset in `Content-Encoding`.
+        // Also accept UTF-8, because some clients put their charset in `Content-Encoding`.
         [&b""[..], b"identity", b"utf-8", b"utf8"].iter().any(|plain| value.as_bytes().eq_ignore_ascii_case(plain))
     };
     if !headers.get_all(header::CONTENT_ENCODING).iter().all(is_plain) {

@@ -67,8 +67,9 @@ fn render_document(mut document: utoipa::openapi::OpenApi) -> Bytes {
     format!("{document:#}").into()
 }
 
-/// Moves each array in a `oneOf` into a schema named `ITEMArray`, which describes the same JSON. For an inline array,
-/// OpenAPI Generator's `native` Java library emits `List<ITEM>.class`, which does not compile.
+/// Replaces each inline array in a `oneOf` with a reference to an equivalent schema named `<Item>Array`. This works
+/// around OpenAPI Generator's `native` Java library, which emits the invalid expression `List<Item>.class` for inline
+/// arrays.
 fn name_array_alternatives(schemas: &mut Map<String, Value>) {
     const PREFIX: &str = "#/components/schemas/";
     let mut arrays = Map::new();
@@ -78,7 +79,7 @@ fn name_array_alternatives(schemas: &mut Map<String, Value>) {
         };
         let name = format!("{item}Array");
         let mut array = std::mem::replace(alternative, json!({ "$ref": format!("{PREFIX}{name}") }));
-        // Without this extension, the generator inlines the array again.
+        // Set this extension to stop OpenAPI Generator from inlining the array again.
         array["x-generate-alias-as-model"] = true.into();
         arrays.insert(name, array);
     }

@@ -20,13 +20,14 @@ use crate::problem::Transient;
 
 /// The name of the `Idempotency-Key` request header.
 pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
-/// The header that marks the response to a repeat of a completed request.
+/// The response header which indicates that the request repeats an already completed request.
 const REPLAYED_HEADER: HeaderName = HeaderName::from_static("idempotent-replayed");
 /// The minimum time for which a key is cached, unless the memory limit is reached first.
 const RETENTION: Duration = Duration::from_secs(24 * 3_600);
-/// The memory limit of one cache generation, in bytes. It fits 100,000 keys without responses.
+/// The memory limit, in bytes, of each of the idempotency cache's two maps (current and previous). It fits 100,000 keys
+/// without cached responses.
 const GENERATION_BYTES: usize = 100_000 * KEY_BYTES;
-/// Approximate memory of a key, in bytes.
+/// The estimated memory use of one cached idempotency key, in bytes.
 const KEY_BYTES: usize = 256;
 /// The size limit of a cached response, in bytes. If the response is larger, a repeated request is executed again.
 const RESPONSE_BYTES_MAX: u16 = 16 * 1024;
@@ -50,7 +51,7 @@ struct FirstUse {
     response: Option<(StatusCode, HeaderMap, Bytes)>,
 }
 
-/// A request's idempotency key, with the record of the key's first use.
+/// A request that has an idempotency key, with the cached record of the first request that used the key.
 #[derive(Debug)]
 pub struct KeyUse {
     key: blake3::Hash,
@@ -73,7 +74,7 @@ impl IdempotencyKeys {
         let Some(key) = headers.get(IDEMPOTENCY_KEY).map(|key| key.as_bytes()).filter(|key| !key.is_empty()) else {
             return Ok(None);
         };
-        // The IETF draft puts keys in quotes, but most clients omit them.
+        // Strip optional quotes from the key. The IETF draft requires them, but most clients omit them.
         let key = key.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\"")).unwrap_or(key);
         let (key, payload) = (fingerprint(&[client.as_bytes(), key]), fingerprint(payload));
         let mut keys = self.0.lock();
@@ -101,8 +102,8 @@ impl IdempotencyKeys {
         Response::from_parts(parts, Body::from(body))
     }
 
-    /// Marks every final response for a key after the first as replayed. Used by servers that recompute the same result
-    /// instead of caching responses.
+    /// Adds the `Idempotent-Replayed` header if an earlier request with this idempotency key has completed. Transient
+    /// responses are left unchanged. Used by servers that recompute the result instead of caching responses.
     pub fn mark_repeat(&self, key_use: &KeyUse, response: &mut Response) {
         if response.extensions().get::<Transient>().is_some() {
             return;

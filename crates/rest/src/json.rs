@@ -11,8 +11,8 @@ use serde_json::value::RawValue;
 
 use crate::request::deserialization_problem;
 
-/// The maximum number of JSON values in one object, including nested values. A node's largest request has fewer than
-/// half as many.
+/// The maximum number of JSON values in a request body, including nested values. It is more than twice the number in
+/// the largest valid request to a node.
 const VALUES_MAX: usize = 200_000;
 
 /// Parses a request body that contains a JSON object.
@@ -93,7 +93,8 @@ fn expect_utf8(bytes: &[u8]) -> Result<(), Problem> {
     std::str::from_utf8(bytes).map(drop).map_err(|fault| Problem::bad_request("body", format!("is not UTF-8: {fault}")))
 }
 
-/// Counts the commas in `json`. Commas inside strings are excluded only if the total reaches `VALUES_MAX`.
+/// Counts the commas in `json` to estimate its number of values. The slower scan that excludes commas inside strings
+/// runs only if the plain count reaches `VALUES_MAX`.
 fn count_commas(json: &[u8]) -> usize {
     let total = json.iter().filter(|byte| **byte == b',').count();
     if total < VALUES_MAX {

@@ -1,4 +1,4 @@
-//! Errors in the format of RFC 9457, with the numbers that `seriatim explain` describes.
+//! HTTP error responses in the format of RFC 9457. Each carries an error code that `seriatim explain` describes.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ pub struct ProblemDetails {
     pub title: &'static str,
     /// The HTTP status.
     pub status: u16,
-    /// The details of this occurrence.
+    /// A description of this particular failure.
     pub detail: String,
     /// The error's number, which is never reused.
     pub code: u16,
@@ -34,7 +34,7 @@ pub struct ProblemDetails {
     pub name: &'static str,
     /// The recommended action.
     pub advice: &'static str,
-    /// Whether the same request can succeed: `never`, `later` or `elsewhere`.
+    /// Whether and where to retry the request: `never`, `later` or `elsewhere`.
     pub retry: &'static str,
     /// `none` if the request had no effect, or `unknown` if it may have taken effect.
     pub effect: &'static str,
@@ -50,7 +50,8 @@ pub struct ProblemDetails {
     /// The resource that was not found.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resource: Option<ResourceView>,
-    /// Details of a rejection (numbers below 300), such as the spent input and the transaction that spent it.
+    /// The details of a rejected transaction (error codes below 300), such as the spent input and the transaction that
+    /// spent it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub evidence: Option<BTreeMap<String, String>>,
     /// The outcome of each transaction in a rejected submission. Returned only by nodes.
@@ -76,7 +77,8 @@ pub struct ResourceView {
     name: String,
 }
 
-/// Marks a response that a retry may change, so that it is not cached for an `Idempotency-Key`.
+/// Marks a response as transient: a retry may have a different result, so the response is not cached for an
+/// `Idempotency-Key`.
 #[derive(Debug, Clone, Copy)]
 pub struct Transient;
 
@@ -144,7 +146,7 @@ impl From<&Rejection> for ProblemDetails {
     }
 }
 
-/// The response of a handler that fails.
+/// The error type of HTTP handlers, which is rendered as an RFC 9457 error response.
 #[derive(Debug, Clone)]
 pub struct HttpFailure(pub Box<ProblemDetails>);
 
@@ -177,7 +179,7 @@ impl IntoResponse for HttpFailure {
     fn into_response(self) -> Response {
         let status = StatusCode::from_u16(self.0.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         let mut response = (status, [(header::CONTENT_TYPE, PROBLEM_JSON)], axum::Json(&self.0)).into_response();
-        // The header takes whole seconds. Rounded up, because an earlier retry would fail.
+        // `Retry-After` takes whole seconds. Round up, because an earlier retry would fail.
         if let Some(pause) = self.0.retry_after_ms {
             response.headers_mut().insert(header::RETRY_AFTER, pause.div_ceil(1_000).max(1).into());
         }
@@ -201,7 +203,7 @@ pub async fn no_such_path(uri: Uri) -> HttpFailure {
 /// The fallback handler for unsupported methods, which responds with 405. The router adds the `Allow` header.
 pub async fn no_such_method(method: Method, uri: Uri) -> HttpFailure {
     let problem = Problem::new(ProblemKind::Unsupported, format!("{} does not support {method}", uri.path()));
-    // a retry on another node would fail as well
+    // Tell the client not to retry, because no other node supports this method either.
     ProblemDetails { status: 405, retry: retry_name(Retry::Never), ..(&problem).into() }.into()
 }
 

@@ -14,7 +14,7 @@ use serde_path_to_error::Segment;
 use crate::names::{suggest_name, truncate_name};
 use crate::problem::HttpFailure;
 
-/// The address at the other end of a request's connection. The server adds it to each request.
+/// The IP address of the client that sent a request. The server adds it to each request's extensions.
 #[derive(Debug, Clone, Copy)]
 pub struct ClientAddress(pub IpAddr);
 

@@ -26,7 +26,8 @@ fn unix_millis(text: &mut TimeParser<'_>) -> Option<i64> {
     let day = NaiveDate::from_ymd_opt(year, month, text.number(2)?.into())?;
     let before_time = text.0;
     let time = if text.skip("T") || text.skip(" ") { text.time_of_day()? } else { 0 };
-    // `2026-12-24+04:00` arrives as `2026-12-24 04:00` unless its plus is escaped
+    // Refuse `2026-12-24 04:00` as ambiguous, because it may be `2026-12-24+04:00` with a plus sign that URL decoding
+    // turned into a space.
     if before_time.starts_with(' ') && before_time.len() <= " 04:00".len() && text.0.is_empty() {
         return None;
     }
@@ -79,7 +80,7 @@ impl TimeParser<'_> {
         if ["", "Z", "UTC", "GMT"].contains(&self.0.trim_start()) {
             return Some(0);
         }
-        // URL decoding turns an unescaped plus sign into a space.
+        // Treat a leading space as a plus sign, because URL decoding turns an unescaped plus sign into a space.
         let has_space = self.0.starts_with(' ');
         self.0 = self.0.trim_start_matches(' ');
         let sign = if self.skip("-") { -1 } else { (self.skip("+") || has_space).then_some(1)? };
@@ -92,7 +93,7 @@ impl TimeParser<'_> {
 mod tests {
     use super::*;
 
-    /// 2026-12-24T07:02:26Z
+    /// The test time 2026-12-24T07:02:26Z, in Unix milliseconds.
     const INSTANT_MS: u64 = 1_798_095_746_000;
     const MIDNIGHT_MS: u64 = INSTANT_MS - (7 * 3_600 + 2 * 60 + 26) * 1_000;
 

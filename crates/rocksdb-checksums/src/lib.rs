@@ -44,7 +44,7 @@ pub fn table_files(database: &DB) -> Result<Vec<TableFile>, String> {
     unsafe {
         let options = ffi::rocksdb_livefiles_storage_info_options_create();
         ffi::rocksdb_livefiles_storage_info_options_set_include_checksum_info(options, 1);
-        // the maximum means "never flush"
+        // Set the WAL size threshold to the maximum, so that listing the files never triggers a flush.
         ffi::rocksdb_livefiles_storage_info_options_set_wal_size_for_flush(options, u64::MAX);
         let mut error = null_mut();
         let list = ffi::rocksdb_get_livefiles_storage_info(database.as_raw_ptr(), options, &raw mut error);

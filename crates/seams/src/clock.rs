@@ -1,14 +1,14 @@
-//! Calendar time, for log entries and for display only. Durations and deadlines use `tokio::time`.
+//! Wall-clock time, used only for log entries and for display. Durations and deadlines use `tokio::time`.
 
 use std::fmt::Debug;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::saturating;
 
-/// A source of the current calendar time.
+/// A source of wall-clock time.
 pub trait Clock: Send + Sync + Debug + 'static {
-    /// Milliseconds since 1970-01-01 UTC. May jump in both directions: callers that need monotonic time
-    /// keep the maximum.
+    /// Returns the milliseconds since 1970-01-01 UTC. The value may jump forwards or backwards, so a caller that needs
+    /// monotonic time must track the maximum.
     fn unix_millis(&self) -> u64;
 }
 
@@ -16,10 +16,10 @@ pub trait Clock: Send + Sync + Debug + 'static {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SystemClock;
 
-/// The machine's clock with a constant error, to test the effects of wrong clocks.
+/// The system clock with a constant offset, for testing the effects of clock skew.
 #[derive(Debug, Clone, Copy)]
 pub struct ShiftedClock {
-    /// Added to the machine's time, in milliseconds. Positive values make the clock fast.
+    /// The offset that is added to the system time, in milliseconds. A positive offset puts the clock ahead.
     pub offset_ms: i64,
 }
 

@@ -16,27 +16,27 @@ use tokio::sync::oneshot;
 use crate::priority::Priority;
 use crate::stages;
 
-/// Runs work off the async runtime.
+/// An executor that runs blocking or CPU-intensive work outside the async runtime.
 pub trait Compute: Send + Sync + Debug + 'static {
-    /// Starts one job on a thread that may block. Called on the runtime. Returns at once in production,
-    /// and after the job in simulation.
+    /// Starts `job` on a thread that may block. Must be called from the async runtime. The production implementation
+    /// returns immediately, whereas the simulator's returns after the job has finished.
     fn execute(&self, job: Box<dyn FnOnce() + Send>);
 
-    /// Starts an optional job that precomputes later work. No caller waits for the job to start, so a simulation may
-    /// delay it.
+    /// Starts a speculative job, which computes a result before it is needed. No caller waits for the job to start, so
+    /// a simulation may delay it.
     fn speculate(&self, job: Box<dyn FnOnce() + Send>) {
         self.execute(job);
     }
 
-    /// Runs `job(0)`, …, `job(count - 1)` in parallel and returns when all are done. This blocks, so call it
-    /// only from within a job.
+    /// Runs `job(0)`, …, `job(count - 1)` in parallel and returns when all have finished. This blocks, so call it only
+    /// from a blocking job such as [`Self::execute`] starts, never from async code.
     fn for_each(&self, count: usize, job: &(dyn Fn(usize) + Sync));
 }
 
 /// Runs the job off the runtime and returns its result. Dropping the future does not stop the job.
 ///
 /// # Panics
-/// When the job panics, with the same payload.
+/// If the job panics, the panic is propagated to the caller.
 pub async fn offload<T: Send + 'static>(compute: &dyn Compute, job: impl FnOnce() -> T + Send + 'static) -> T {
     let result = offload_erased(compute, Box::new(move || Box::new(job()))).await;
     *result.downcast().unwrap_or_else(|_| unreachable!("the job returns a value of this type"))
@@ -44,18 +44,20 @@ pub async fn offload<T: Send + 'static>(compute: &dyn Compute, job: impl FnOnce(
 
 type AnyResult = Box<dyn Any + Send>;
 
-/// The body of [`offload`]. It is not generic, so the channel and the panic handling are not compiled for every job.
+/// The type-erased implementation of [`offload`]. It avoids compiling the channel and the panic handling once per job
+/// type.
 async fn offload_erased(compute: &dyn Compute, job: Box<dyn FnOnce() -> AnyResult + Send>) -> AnyResult {
     let (sender, receiver) = oneshot::channel();
     compute.execute(Box::new(move || {
         let result = catch_unwind(AssertUnwindSafe(job));
-        // If the caller has dropped the future, the result is no longer needed.
+        // Ignore a failed send, which means that the caller has dropped the future and no longer needs the result.
         drop(sender.send(result));
     }));
     match receiver.await {
         Ok(Ok(result)) => result,
         Ok(Err(panic)) => resume_unwind(panic),
-        // The runtime is shutting down and dropped the job without running it. This task is about to be dropped too.
+        // The runtime is shutting down and has dropped the job without running it. Wait until the runtime drops this
+        // task too.
         Err(_) => std::future::pending().await,
     }
 }
@@ -93,18 +95,19 @@ impl Compute for ThreadPool {
     }
 
     fn for_each(&self, count: usize, job: &(dyn Fn(usize) + Sync)) {
-        // Run a single iteration on the calling thread, so that it does not queue behind other loops.
+        // If there is only one iteration, run it on the calling thread, so that it does not queue behind other parallel
+        // loops.
         if count == 1 {
             return job(0);
         }
         let stage = stages::current();
         let run_iterations = || (0..count).into_par_iter().for_each(|index| stages::run_in_stage(stage, || job(index)));
-        // Do not charge the wait to a stage, because the iterations record their own time.
+        // Exclude this wait from the pipeline stage metrics, because the iterations record their own time.
         stages::run_in_stage(None, || self.loop_pool.install(run_iterations));
     }
 }
 
-/// For simulation and small tools: runs everything on the caller's thread, in order.
+/// A [`Compute`] that runs all work sequentially on the caller's thread, for simulation and small tools.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Inline;
 

@@ -1,4 +1,4 @@
-//! Randomness: keys, jitter, nonces.
+//! Sources of randomness for keys, nonces and jitter.
 
 use std::fmt::Debug;
 
@@ -7,16 +7,16 @@ use rand::{RngCore, TryRngCore};
 
 /// A source of random bytes.
 pub trait Entropy: Send + Sync + Debug + 'static {
-    /// Fills the whole buffer.
+    /// Fills all of `buffer` with random bytes.
     fn fill(&self, buffer: &mut [u8]);
 }
 
-/// The minimum length of a key, in bytes. Shorter requests for random bytes are for numbers and jitter.
+/// The minimum length of a cryptographic key, in bytes. Requests for fewer random bytes, such as for jitter, use a
+/// faster thread-local generator.
 const KEY_BYTES_MIN: usize = 16;
 
-/// The operating system's random number generator, which is suitable for keys. Every transaction makes some requests
-/// that are shorter than a key. To save a system call each, those use a thread-local generator that the operating
-/// system seeds.
+/// The operating system's random number generator, which is suitable for keys. Requests for fewer than 16 bytes, which
+/// every transaction makes, avoid a system call by using a thread-local generator seeded by the operating system.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct OsEntropy;
 
@@ -29,7 +29,7 @@ impl Entropy for OsEntropy {
     }
 }
 
-/// A random number over the full range of `u64`.
+/// Returns a uniformly distributed random `u64`.
 pub fn next_u64(entropy: &dyn Entropy) -> u64 {
     let mut bytes = [0; 8];
     entropy.fill(&mut bytes);

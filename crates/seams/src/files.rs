@@ -10,7 +10,8 @@ const PARTIAL_SUFFIX: &str = ".partial";
 /// The suffix that release 0.1.0 used for a file that is being written.
 const LEGACY_PARTIAL_SUFFIX: &str = ".unfinished";
 
-/// A large file is synced after each step of this size. Syncing it all at once would stall other syncs on the same disk.
+/// The number of bytes to write between syncs of a large file. Syncing the whole file at once would stall other syncs
+/// on the same disk.
 pub const SYNC_STEP_BYTES: usize = 1 << 20;
 
 /// Atomically replaces or creates a file. The content is durable when this function returns. The process's umask
@@ -79,7 +80,8 @@ pub fn edit(path: &Path, mode: u32, change: impl FnOnce(&[u8]) -> io::Result<Vec
         return overwrite();
     }
     let replaced = replace_by(&target, 0o600, |file| {
-        // Only root may change a file's owner. Other users may only change the group, to a group that they belong to.
+        // Preserve the owner and group if permitted, or else only the group. Only root may change a file's owner, and
+        // other users may choose only a group that they belong to.
         drop(
             fchown(&*file, Some(metadata.uid()), Some(metadata.gid()))
                 .or_else(|_| fchown(&*file, None, Some(metadata.gid()))),
@@ -97,12 +99,12 @@ pub fn edit(path: &Path, mode: u32, change: impl FnOnce(&[u8]) -> io::Result<Vec
 /// Opens and locks the file at `path`, creating it if it is missing. Returns the canonical path and the locked file.
 fn lock_target(path: &Path, mode: u32) -> io::Result<(PathBuf, File)> {
     loop {
-        // Some network file systems can lock only files that are open for writing.
+        // Try to open the file for writing first, because some network file systems cannot lock a read-only handle.
         let writable = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(mode).open(path);
         let file = writable.or_else(|fault| File::open(path).or(Err(fault)))?;
         file.lock().or_else(|fault| if fault.kind() == io::ErrorKind::Unsupported { Ok(()) } else { Err(fault) })?;
         let target = fs::canonicalize(path)?;
-        // The previous lock holder may have replaced the file.
+        // Check that the path still refers to the locked file, because the previous lock holder may have replaced it.
         if fs::metadata(&target)?.ino() == file.metadata()?.ino() {
             return Ok((target, file));
         }
@@ -218,7 +220,7 @@ mod tests {
     #[test]
     fn a_failed_attempt_keeps_the_old_content() {
         let directory = tempfile::tempdir().unwrap();
-        // a directory cannot be replaced by a file
+        // Make the replacement fail by targeting a directory, which a file cannot replace.
         let path = directory.path().join("taken");
         fs::create_dir(&path).unwrap();
         fs::write(path.join("inside"), "old").unwrap();

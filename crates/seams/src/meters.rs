@@ -1,6 +1,6 @@
 //! Counters and histograms for the hot path. Recording costs one or two atomic additions: no lock, no look-up, no allocation.
 //!
-//! Deliberately absent: names, labels and formats. The code that exports the numbers names them (crate `node`).
+//! Metric names, labels and formats are deliberately left to the crates that export the metrics, such as `node`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -45,7 +45,7 @@ pub struct Distribution {
 }
 
 impl Distribution {
-    /// Adds one duration.
+    /// Records one duration in the histogram.
     pub fn record(&mut self, duration: Duration) {
         if let Some(bucket) = self.buckets.get_mut(bucket_of(duration)) {
             *bucket = bucket.wrapping_add(1);
@@ -53,7 +53,8 @@ impl Distribution {
         self.sum_nanos = self.sum_nanos.wrapping_add(saturating::nanos(duration));
     }
 
-    /// The number of durations in each bucket, not cumulative: one for each of [`BOUNDS`], and the last for longer ones.
+    /// Returns the non-cumulative count of each bucket. There is one bucket per entry of [`BOUNDS`], followed by an
+    /// overflow bucket.
     #[must_use]
     pub const fn buckets(&self) -> &[u64] {
         &self.buckets
@@ -72,7 +73,7 @@ impl Distribution {
     }
 }
 
-/// A [`Distribution`] to which many threads can add at once.
+/// A thread-safe histogram of durations, whose snapshot is a [`Distribution`].
 #[derive(Debug, Default)]
 pub struct Durations {
     buckets: [AtomicU64; BUCKET_COUNT],
@@ -80,7 +81,7 @@ pub struct Durations {
 }
 
 impl Durations {
-    /// Adds one duration.
+    /// Records one duration in the histogram.
     pub fn record(&self, duration: Duration) {
         if let Some(bucket) = self.buckets.get(bucket_of(duration)) {
             bucket.fetch_add(1, Ordering::Relaxed);
@@ -106,7 +107,7 @@ impl Durations {
 pub struct Counter(AtomicU64);
 
 impl Counter {
-    /// Adds this many events.
+    /// Increments the counter by `count`.
     pub fn add(&self, count: u64) {
         self.0.fetch_add(count, Ordering::Relaxed);
     }

@@ -1,4 +1,4 @@
-//! A shared pointer that shortens compilation.
+//! An `Arc` wrapper that reduces compile times by hiding its content from `Send` and `Sync` checks.
 
 use std::borrow::Borrow;
 use std::fmt;

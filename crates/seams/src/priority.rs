@@ -15,21 +15,23 @@ use rustix::process::{getpriority_process, setpriority_process};
 
 use crate::stages;
 
-/// The nice value with which the process started. It is read before the first thread is lowered.
+/// The nice value with which the process started. It is read before any thread's priority is lowered.
 static INITIAL_NICE: LazyLock<i32> = LazyLock::new(|| getpriority_process(None).unwrap_or_default());
 static IS_ENABLED: AtomicBool = AtomicBool::new(false);
 
-/// A CPU priority below that of commits.
+/// A CPU priority for background work, lower than that of the threads that commit transactions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Priority {
-    /// For work that has to keep pace with commits, such as flushing and proving. It gets a third of a normal thread's share.
+    /// The priority for work that must keep pace with commits, such as flushing and proving. It gets a third of a
+    /// normal thread's CPU share.
     Reduced,
-    /// For work that can fall behind for minutes, such as merges, snapshots and backups. It gets a tenth of a normal
-    /// thread's CPU share.
+    /// The priority for work that can fall behind for minutes, such as merges, snapshots and backups. It gets a tenth
+    /// of a normal thread's CPU share.
     Background,
 }
 
-/// Lets [`Priority::run`] start threads. Without this call, as in simulations, all work stays on its caller's thread.
+/// Enables lower CPU priorities for this process, so that [`Priority::run`] starts a low-priority thread for its work.
+/// Without this call, as in simulations, the work runs on the caller's thread.
 pub fn enable() {
     IS_ENABLED.store(true, Ordering::Relaxed);
 }
@@ -42,7 +44,7 @@ impl Priority {
             Self::Background => *INITIAL_NICE + 10,
         };
         if getpriority_process(None).is_ok_and(|current| current < nice) {
-            // if a sandbox forbids this, the thread keeps its priority
+            // Ignore errors: if a sandbox forbids the change, the thread continues at its current priority.
             let _refused = setpriority_process(None, nice);
         }
     }
@@ -50,7 +52,7 @@ impl Priority {
     /// Runs blocking work at this priority, and waits for it. This starts a thread, so the work should take a millisecond or more.
     ///
     /// # Panics
-    /// When the work panics, with the same payload.
+    /// If `work` panics, the panic is propagated to the caller.
     pub fn run<T: Send>(self, work: impl FnOnce() -> T + Send) -> T {
         let (mut work, mut result) = (Some(work), None);
         self.run_erased(&mut || result = work.take().map(|work| work()));
@@ -68,7 +70,7 @@ impl Priority {
         };
         let builder = thread::Builder::new().name("background".to_owned());
         let spawn = || thread::scope(|scope| builder.spawn_scoped(scope, run_lowered).map(|thread| thread.join()));
-        // Do not charge the wait to a stage, because the new thread records its own time.
+        // Exclude this wait from the pipeline stage metrics, because the new thread records its own time.
         match stages::run_in_stage(None, spawn) {
             Ok(Ok(())) => {}
             Ok(Err(panic)) => resume_unwind(panic),

@@ -50,7 +50,7 @@ impl ChildProcess {
     /// Sends a signal to the process. Do not call this after the exit status has been read, because the process id may
     /// have been reused.
     pub fn signal(&self, signal: Signal) {
-        // Sending fails only if the process has already exited.
+        // Ignore errors, because sending a signal fails only if the process has already exited.
         kill_process(Pid::from_child(&self.0), signal).unwrap_or_default();
     }
 
@@ -91,13 +91,13 @@ impl ChildProcess {
 
 impl Drop for ChildProcess {
     fn drop(&mut self) {
-        // The process may already have exited.
+        // Ignore errors, because the process may already have exited.
         drop(self.0.kill());
         drop(self.0.wait());
     }
 }
 
-/// The last lines of a log; none if it cannot be read.
+/// Returns the last `count` lines of a log file, or an empty list if the file cannot be read.
 #[must_use]
 pub fn last_lines(log: &Path, count: usize) -> Vec<String> {
     let text = std::fs::read_to_string(log).unwrap_or_default();

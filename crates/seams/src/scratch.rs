@@ -1,5 +1,5 @@
-//! Private temporary directories. A directory is removed on drop. If its process crashes, it is removed when another
-//! scratch directory is created in the same parent.
+//! Private temporary directories that are removed on drop. A directory left by a crashed process is removed when the
+//! next scratch directory is created in the same parent.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -10,7 +10,7 @@ use crate::{OsEntropy, next_u64};
 
 const PREFIX: &str = "seriatim-scratch-";
 
-/// A directory that only its user can read. A lock on it shows that it is in use.
+/// A temporary directory that only the current user can read. A file lock marks the directory as in use.
 #[derive(Debug)]
 pub struct ScratchDirectory {
     path: PathBuf,

@@ -1,7 +1,8 @@
-//! Attributes the CPU time and the waiting of a process to the stages of the pipeline.
+//! Measures the CPU time and wait time that a process spends in each stage of the transaction pipeline.
 //!
-//! A thread is in at most one stage at a time. Tasks, jobs and parallel loops inherit the stage that starts them. The totals belong to
-//! the process, and nothing is measured until it calls [`enable`], so simulations and applications pay nothing.
+//! A thread is in at most one stage at a time. Tasks, blocking jobs and parallel loops inherit the stage of the code
+//! that starts them. The totals are process-wide. Nothing is measured until [`enable`] is called, so simulations and
+//! applications incur no overhead.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -17,7 +18,7 @@ use crate::sync::Mutex;
 
 macro_rules! stages {
     ($($(#[$doc:meta])+ $stage:ident = $name:literal,)+) => {
-        /// A stage of the pipeline.
+        /// A stage of the transaction pipeline, to which CPU time and wait time are attributed.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         #[non_exhaustive]
         pub enum Stage { $($(#[$doc])+ $stage,)+ }
@@ -26,7 +27,7 @@ macro_rules! stages {
             /// Every stage, in the order of the pipeline.
             pub const ALL: &[Self] = &[$(Self::$stage,)+];
 
-            /// The name in metrics and logs.
+            /// Returns the stage's name, as shown in metrics and logs.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$stage => $name,)+ }
@@ -43,27 +44,29 @@ macro_rules! stages {
 }
 
 stages! {
-    /// Reading submissions and returning their results.
+    /// The stage that reads submissions and returns their results.
     Admission = "admission",
-    /// Filling bundles.
+    /// The stage that collects submissions into bundles.
     Bundling = "bundling",
-    /// Packing, certifying and forwarding bundles.
+    /// The stage that packs bundles, has validators certify them, and forwards them to the leader.
     Validation = "validation",
-    /// Writing and syncing the Raft log.
+    /// The stage that writes and syncs the Raft log.
     LogWrite = "log_write",
-    /// Raft and its messages.
+    /// The stage that runs Raft and exchanges its messages.
     Replication = "replication",
-    /// Decoding entries and prefetching their inputs. On a prover, decoding batches and verifying signatures.
+    /// The stage that decodes log entries and prefetches their inputs. On a prover, this stage decodes batches and
+    /// verifies signatures.
     Prepare = "prepare",
-    /// Deciding outcomes and updating the state, in order. On a prover, the replay.
+    /// The stage that decides outcomes and updates the state in log order. On a prover, this stage replays
+    /// transactions.
     Apply = "apply",
-    /// Writing recent changes to the tables.
+    /// The stage that flushes recent state changes to the tables on disk.
     Flush = "flush",
-    /// Merging table files, rebuilding filters and deleting files.
+    /// The stage that merges table files, rebuilds filters and deletes obsolete files.
     Compaction = "compaction",
-    /// Making snapshots. On a prover, checkpoints.
+    /// The stage that creates snapshots on a node, or checkpoints on a prover.
     Snapshot = "snapshot",
-    /// Finding the patterns of proof obligations and solving them.
+    /// The stage in which a prover reduces proof obligations to reusable patterns and solves them.
     Proving = "proving",
 }
 
@@ -72,21 +75,22 @@ struct StageTotals {
     wait_ns: AtomicU64,
 }
 
-/// One poll in this many is timed, at random, and its time is multiplied by this weight. Reading a thread's CPU time is
-/// a system call, and doing so at every poll would slow a single client by 4 %.
+/// The sampling period for timing futures: a random one in 32 polls is timed, and its time is multiplied by 32. Timing
+/// every poll would slow a single client by 4 %, because reading a thread's CPU time is a system call.
 const POLL_SAMPLING_WEIGHT: u32 = 32;
-/// The sampling ratio for a step that runs once per bundle. It applies while the step repeats within
-/// [`FREQUENT_STEP_INTERVAL`]. Less frequent steps are always timed.
+/// The sampling period for [`Stage::sample`]: one in 16 calls is timed while calls are less than
+/// [`FREQUENT_STEP_INTERVAL`] apart. Less frequent calls are always timed.
 const STEP_SAMPLING_WEIGHT: u32 = 16;
 const FREQUENT_STEP_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The measurement of a thread's time in its current stage.
+/// A timer that measures how long a thread has spent in its current pipeline stage.
 #[derive(Clone, Copy)]
 struct StageTimer {
     stage: Stage,
     /// The sampling weight by which the measured time is multiplied. 0 means that the time is not measured.
     weight: u32,
-    /// The wall-clock time and the thread's CPU time on entering the stage. `None` if the weight is 0.
+    /// The wall-clock time and the thread's CPU time when the thread entered the stage, or `None` if this run is not
+    /// being timed.
     started: Option<(Instant, Duration)>,
 }
 
@@ -97,19 +101,20 @@ thread_local! {
     static LAST_STEP: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
-/// Starts measuring.
+/// Enables the measurement of CPU time and wait time per pipeline stage for this process.
 pub fn enable() {
     IS_ENABLED.store(true, Ordering::Relaxed);
 }
 
 impl Stage {
-    /// Runs blocking work in this stage. Time in which the thread does not run counts as waiting.
+    /// Runs blocking work and attributes its time to this stage. Time that the thread spends off the CPU is recorded as
+    /// wait time.
     pub fn measure<T>(self, work: impl FnOnce() -> T) -> T {
         run_in_stage(Some(self), work)
     }
 
-    /// Runs a per-bundle step in this stage, like [`Self::measure`], but times only a sample of the calls while they
-    /// are frequent.
+    /// Runs `step` and attributes its time to this pipeline stage. Unlike [`Self::measure`], it times only a random
+    /// sample of frequent calls, so it suits work that is done for every bundle.
     #[doc(hidden)]
     pub fn sample<T>(self, step: impl FnOnce() -> T) -> T {
         let weight = || {
@@ -120,19 +125,19 @@ impl Stage {
         run_weighted(Some(self), weight, step)
     }
 
-    /// Polls a future in this stage.
+    /// Awaits `future`, and attributes the time spent polling it to this stage.
     pub async fn poll<F: Future>(self, future: F) -> F::Output {
         let mut future = pin!(future);
         let weight = || sample_weight(POLL_SAMPLING_WEIGHT);
         poll_fn(|context| run_weighted(Some(self), weight, || future.as_mut().poll(context))).await
     }
 
-    /// Adds time that a task has spent in a queue, or waiting for another process.
+    /// Adds `waited` to this stage's wait time, for a task that has waited in a queue or for another process.
     pub fn add_wait(self, waited: Duration) {
         add(&self.totals().wait_ns, waited);
     }
 
-    /// Lists a step that can block among the [`activities`], until the guard is dropped.
+    /// Registers a potentially blocking operation, so that [`activities`] lists it until the returned guard is dropped.
     #[must_use]
     pub fn activity(self, description: &'static str) -> ActivityGuard {
         ActivityGuard(IS_ENABLED.load(Ordering::Relaxed).then(|| {
@@ -143,32 +148,32 @@ impl Stage {
         }))
     }
 
-    /// The CPU time so far.
+    /// Returns the total CPU time spent in this stage.
     #[must_use]
     pub fn cpu_time(self) -> Duration {
         Duration::from_nanos(self.totals().cpu_ns.load(Ordering::Relaxed))
     }
 
-    /// The wait time so far. Concurrent waits add up.
+    /// Returns the total wait time of this stage. Concurrent waits are summed.
     #[must_use]
     pub fn wait_time(self) -> Duration {
         Duration::from_nanos(self.totals().wait_ns.load(Ordering::Relaxed))
     }
 }
 
-/// A step that is in progress.
+/// A potentially blocking operation that is in progress, such as a log sync.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct Activity {
-    /// The pipeline stage that the step belongs to.
+    /// The pipeline stage that the operation belongs to.
     pub stage: Stage,
-    /// A description of the step, such as "syncing the log".
+    /// A description of the operation, such as "syncing the log".
     pub description: &'static str,
-    /// The time at which the step started.
+    /// The time at which the operation started.
     pub began: Instant,
 }
 
-/// Ends an [`Activity`] when dropped.
+/// A guard that removes an [`Activity`] from the list of running operations when dropped.
 #[derive(Debug)]
 pub struct ActivityGuard(Option<u64>);
 
@@ -180,7 +185,7 @@ impl Drop for ActivityGuard {
     }
 }
 
-/// The steps that are in progress, oldest first.
+/// Returns the potentially blocking operations that are in progress, oldest first.
 #[must_use]
 pub fn activities() -> Vec<Activity> {
     lock_activities().values().copied().collect()
@@ -190,7 +195,7 @@ pub(crate) fn current() -> Option<Stage> {
     CURRENT.get().map(|timer| timer.stage)
 }
 
-/// Runs work in a stage. The time does not count for the stage that the thread was in.
+/// Runs `work`, and attributes its time to `stage` instead of the thread's current pipeline stage.
 pub(crate) fn run_in_stage<T>(stage: Option<Stage>, work: impl FnOnce() -> T) -> T {
     run_weighted(stage, || 1, work)
 }
@@ -199,8 +204,8 @@ fn sample_weight(weight: u32) -> u32 {
     if rand::random_ratio(1, weight) { weight } else { 0 }
 }
 
-/// Runs `work` in `stage`, and multiplies the measured time by a sampling weight. A nested stage inherits the weight of
-/// the outermost stage.
+/// Runs `work` and attributes its time to `stage`. The time is multiplied by `weight` to account for the calls that
+/// sampling skipped. A nested stage inherits the weight of the outermost stage.
 fn run_weighted<T>(stage: Option<Stage>, weight: fn() -> u32, work: impl FnOnce() -> T) -> T {
     let outer = current();
     let is_measured = stage != outer && IS_ENABLED.load(Ordering::Relaxed);

@@ -35,7 +35,7 @@ struct TaskGroupInner {
     members: Mutex<GroupTasks>,
 }
 
-/// The value of `polls_left` while polls are not counted.
+/// The value of `polls_left` which means that the task group is not scheduled to pause.
 const UNLIMITED_POLLS: u64 = u64::MAX;
 
 impl Default for TaskGroupInner {
@@ -51,7 +51,7 @@ struct GroupTasks {
     /// The running tasks, in spawn order. A task removes itself when it finishes. The handle is `None` while the task
     /// is being spawned.
     running: BTreeMap<u64, Option<AbortHandle>>,
-    /// Tasks that were polled while the group was paused, in the order of spawning.
+    /// The wakers of the tasks that were polled while the group was paused, in spawn order.
     paused: BTreeMap<u64, Waker>,
 }
 
@@ -89,7 +89,7 @@ impl TaskGuard {
 }
 
 impl TaskGroup {
-    /// An empty group.
+    /// Creates an empty task group.
     #[must_use]
     pub fn new() -> Self {
         TaskGroup::default()
@@ -115,7 +115,8 @@ impl TaskGroup {
         self.spawn_boxed(Box::pin(future))
     }
 
-    /// Takes a boxed future, so that tokio's code for a task is compiled once per result type instead of once per task.
+    /// Spawns a boxed future into this group. Boxing lets tokio's task code be compiled once per result type instead of
+    /// once per future type.
     fn spawn_boxed<T: Send + 'static>(&self, mut future: BoxFuture<'static, T>) -> JoinHandle<T> {
         let task_id = self.reserve_task_id();
         let membership = TaskGuard { group: self.clone(), task_id };
@@ -179,8 +180,8 @@ impl TaskGroup {
         self.shared.polls_left.load(Ordering::Relaxed) == 0
     }
 
-    /// Resumes the group. Tasks that became ready during the pause run now, in the order of spawning. Polls are not counted
-    /// any more.
+    /// Resumes the task group, and cancels any scheduled pause. Tasks that became ready during the pause now run in
+    /// spawn order.
     pub fn go_on(&self) {
         self.shared.polls_left.store(UNLIMITED_POLLS, Ordering::Relaxed);
         let paused = std::mem::take(&mut self.members().paused);
@@ -262,7 +263,7 @@ mod tests {
         };
         let tasks = [30, 10].map(|millis| group.spawn(sleep_and_report(millis)));
         let other = TaskGroup::new().spawn(sleep_and_report(20));
-        // a task starts its timer when it is first polled
+        // Yield, so that each task is polled once and starts its timer before the pause.
         tokio::task::yield_now().await;
         assert!(group.stand_still() && !group.stand_still());
         let spawned_paused = group.spawn(sleep_and_report(0));
@@ -272,7 +273,8 @@ mod tests {
         for task in tasks.into_iter().chain([other, spawned_paused]) {
             task.await.unwrap();
         }
-        // The fourth task started its timer only after the pause.
+        // Compare only the wake-up times of the first three tasks, because the fourth task started its timer after the
+        // pause.
         assert_eq!(reported.lock()[..3], [(20, 20), (30, 500), (10, 500)]);
         group.stand_still();
         let aborted_task = group.spawn(sleep_and_report(0));

@@ -1,4 +1,4 @@
-//! OpenTelemetry spans: how they begin and end, and how their context travels between tasks and processes.
+//! Creates OpenTelemetry spans, and propagates their context between tasks and processes.
 //!
 //! Tracing is disabled until [`turn_on`] is called. While it is disabled, each call in this module only reads an atomic
 //! flag or an empty `Option`. Calls under an unsampled span are equally cheap. Spans go to the process's global tracer
@@ -21,7 +21,7 @@ const INSTRUMENTATION_SCOPE: &str = "seriatim";
 
 static IS_ENABLED: AtomicBool = AtomicBool::new(false);
 
-/// Turns spans on for this process. Call it after the process has set a tracer provider and a propagator.
+/// Enables tracing for this process. Call this after setting the global tracer provider and propagator.
 pub fn turn_on() {
     IS_ENABLED.store(true, Ordering::Relaxed);
 }
@@ -32,12 +32,13 @@ pub fn are_on() -> bool {
     IS_ENABLED.load(Ordering::Relaxed)
 }
 
-/// The context in which a span can be started as a child. Empty if traces are off or the caller sent no context.
+/// The trace context of a parent span, under which child spans can be started. It is empty if tracing is disabled or
+/// the caller sent no context.
 #[derive(Debug, Clone, Default)]
 pub struct Parent(Option<Context>);
 
 impl Parent {
-    /// The span to which the running task belongs.
+    /// Returns the trace context of the running task's active span.
     #[must_use]
     pub fn current() -> Self {
         Self(are_on().then(Context::current).filter(Context::has_active_span))
@@ -75,7 +76,7 @@ impl Parent {
         }
     }
 
-    /// Makes this span the current one of this thread until the guard is dropped.
+    /// Makes this span the thread's active span until the returned guard is dropped.
     #[must_use]
     pub fn enter(&self) -> Option<ContextGuard> {
         self.0.clone().map(Context::attach)
@@ -86,40 +87,41 @@ impl Parent {
     }
 }
 
-/// The call that carries a request. The fields follow OpenTelemetry's semantic conventions.
+/// The gRPC method or HTTP route of a traced request. The fields follow OpenTelemetry's semantic conventions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Call {
     /// A gRPC method: `package.Service/Method`.
     Grpc(&'static str),
     /// An HTTP request.
     Http {
-        /// `GET`, `POST` and so on.
+        /// The HTTP method, such as `GET` or `POST`.
         method: &'static str,
-        /// The path as the server routes it.
+        /// The route that matched the request's path.
         route: &'static str,
-        /// `https` over TLS, otherwise `http`.
+        /// The URL scheme: `https` over TLS, and otherwise `http`.
         scheme: &'static str,
     },
 }
 
-/// A request that arrived: its trace context and the call that carried it. The default has neither.
+/// The tracing information of an incoming request: the caller's trace context, and the gRPC method or HTTP route. Both
+/// are empty by default.
 #[derive(Debug, Clone, Default)]
 pub struct Arrival {
     /// The caller's span.
     pub parent: Parent,
-    /// The call that carried the request.
+    /// The request's gRPC method or HTTP route, if known.
     pub call: Option<Call>,
 }
 
 impl Arrival {
-    /// Creates an arrival with the trace context from a request's headers.
+    /// Creates the tracing information of an incoming request, reading the trace context from its headers.
     #[must_use]
     pub fn with_headers(headers: &HeaderMap, call: Call) -> Self {
         Self { parent: Parent::of_headers(headers), call: Some(call) }
     }
 }
 
-/// A span that ends when this is dropped. Empty if traces are off.
+/// An OpenTelemetry span that ends when dropped. It records nothing if tracing is disabled.
 #[derive(Debug, Default)]
 pub struct Span(Option<Context>);
 
@@ -176,14 +178,14 @@ impl Span {
         Parent(self.0.clone())
     }
 
-    /// Sets an attribute. `value` runs only if there is a span.
+    /// Sets a span attribute. The `value` closure is not called for a no-op span, such as when tracing is disabled.
     pub fn set<V: Into<Value>>(&self, key: &'static str, value: impl FnOnce() -> V) {
         if let Some(context) = &self.0 {
             context.span().set_attribute(KeyValue::new(key, value()));
         }
     }
 
-    /// Sets the attributes that describe the call.
+    /// Sets the span attributes that describe the request's gRPC method or HTTP route.
     pub fn name_call(&self, call: Call) {
         match call {
             Call::Grpc(method) => {
@@ -199,7 +201,7 @@ impl Span {
         }
     }
 
-    /// Sets the attributes that name the called server, from `host:port`.
+    /// Sets the span attributes `server.address` and `server.port` from an address of the form `host:port`.
     pub fn name_server(&self, address: &str) {
         let host_and_port = || address.rsplit_once(':').unwrap_or((address, ""));
         self.set("server.address", || host_and_port().0.to_owned());
@@ -216,7 +218,7 @@ impl Span {
         }
     }
 
-    /// Links the span to another one, of the same trace or of a different one.
+    /// Adds a link from this span to `other`, which may belong to a different trace.
     pub fn link(&self, other: &Parent) {
         if let (Some(context), Some(other)) = (&self.0, other.span_context()) {
             context.span().add_link(other, Vec::new());
@@ -266,7 +268,7 @@ struct HeaderInjector<'a>(&'a mut HeaderMap);
 
 impl Injector for HeaderInjector<'_> {
     fn set(&mut self, key: &str, value: String) {
-        // a propagator only produces valid header names and values
+        // Ignore conversion errors, because a propagator produces only valid header names and values.
         if let (Ok(name), Ok(value)) = (HeaderName::try_from(key), HeaderValue::try_from(value)) {
             self.0.insert(name, value);
         }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 
-/// The address at which a part of the system listens: `host:port`. Resolved again at each reconnect.
+/// The network address of a process, in the form `host:port`. The host name is resolved again on each reconnection.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Address(String);
 
@@ -37,7 +37,8 @@ impl fmt::Display for Address {
 
 macro_rules! methods {
     ($($(#[$doc:meta])* $name:ident = $number:literal,)*) => {
-        /// The methods that can be called. Their numbers are part of the protocol and are never reused.
+        /// An RPC method that one cluster process can call on another. Method numbers are part of the protocol and are
+        /// never reused.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[repr(u8)]
         pub enum Method { $($(#[$doc])* $name = $number,)* }
@@ -46,13 +47,13 @@ macro_rules! methods {
             /// Every method that processes can call on each other.
             pub const ALL: &[Method] = &[$(Method::$name,)*];
 
-            /// The number on the wire.
+            /// Returns the number that identifies this method on the wire.
             #[must_use]
             pub const fn number(self) -> u8 {
                 match self { $(Method::$name => $number,)* }
             }
 
-            /// The method with this number on the wire.
+            /// Returns the method that `number` identifies on the wire, or `None` if the number is unknown.
             #[must_use]
             pub const fn from_number(number: u8) -> Option<Self> {
                 match number { $($number => Some(Method::$name),)* _ => None }
@@ -62,19 +63,19 @@ macro_rules! methods {
 }
 
 methods! {
-    /// Raft: log entries and heartbeats; a call, or a stream of them.
+    /// The Raft leader sends log entries or heartbeats, in a single call or over a stream.
     RaftAppend = 1,
     /// Raft: a candidate asks for a vote.
     RaftVote = 2,
-    /// Raft: a piece of a snapshot.
+    /// The Raft leader sends one chunk of a snapshot.
     RaftSnapshotChunk = 3,
     /// Raft: the leader transfers leadership.
     RaftTransferLeader = 4,
     /// A follower asks the leader for a linearizable read position.
     ReadIndex = 5,
-    /// A gateway hands a bundle to the leader.
+    /// A gateway forwards a bundle to the leader.
     Forward = 16,
-    /// Replicas compare heads.
+    /// Two replicas exchange their ledger heads to detect divergence.
     ExchangeHead = 17,
     /// A node asks another for its status.
     Status = 18,
@@ -96,7 +97,7 @@ pub enum CallError {
     /// No response arrived before the timeout.
     #[error("no response in time")]
     Timeout,
-    /// The peer responded that it has not executed the request and will not execute it.
+    /// The peer refused the request, and guarantees that it has not executed it and never will.
     #[error("refused ({code}): {message}")]
     Refused {
         /// The error code, defined by the refusing service.
@@ -119,17 +120,17 @@ impl CallError {
     }
 }
 
-/// One end of an ordered stream of messages in both directions. Dropping `outgoing` tells the other side
-/// that no more will come. An error on `incoming`, or its end, is final.
+/// One end of an ordered, bidirectional message stream. Dropping `outgoing` signals the end of the stream to the peer.
+/// No messages follow once `incoming` yields an error or closes.
 #[derive(Debug)]
 pub struct Duplex {
-    /// Messages to the other side. Sending waits while the other side is slow.
+    /// The channel for messages to the peer. Sending waits if the peer is slow to read.
     pub outgoing: mpsc::Sender<Bytes>,
-    /// Messages from the other side.
+    /// The channel for messages from the peer.
     pub incoming: mpsc::Receiver<Result<Bytes, CallError>>,
 }
 
-/// The network's end of a [`Duplex`], held by the code that carries the messages.
+/// The transport's end of a [`Duplex`], through which it collects outgoing messages and delivers incoming messages.
 #[derive(Debug)]
 pub struct Wire {
     /// Messages that the user of the stream sent.
@@ -138,7 +139,7 @@ pub struct Wire {
     pub incoming: mpsc::Sender<Result<Bytes, CallError>>,
 }
 
-/// Both ends of a stream, with room for `messages_max` messages in each direction.
+/// Creates both ends of a bidirectional stream, which buffers up to `messages_max` messages in each direction.
 #[must_use]
 pub fn duplex(messages_max: usize) -> (Duplex, Wire) {
     let (outgoing, wire_outgoing) = mpsc::channel(messages_max);
@@ -146,7 +147,7 @@ pub fn duplex(messages_max: usize) -> (Duplex, Wire) {
     (Duplex { outgoing, incoming }, Wire { outgoing: wire_outgoing, incoming: wire_incoming })
 }
 
-/// The calling side of the network.
+/// The client side of the network interface, which sends requests and opens streams to other processes.
 pub trait Transport: Send + Sync + Debug + 'static {
     /// Sends one request and waits up to `timeout` for the response.
     fn call(
@@ -157,8 +158,8 @@ pub trait Transport: Send + Sync + Debug + 'static {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, CallError>>;
 
-    /// Opens an ordered stream. May succeed before the other side is known to listen: a failure then
-    /// arrives as the first incoming message.
+    /// Opens an ordered stream to the peer at `to`. This may succeed before the connection is established, in which
+    /// case a connection error arrives as the first incoming message.
     fn open(&self, to: &Address, method: Method) -> BoxFuture<'static, Result<Duplex, CallError>>;
 
     /// Calls a node by its id, given its last known `address`. A transport that tracks node ids finds the node's

@@ -7,7 +7,7 @@ use tonic::Extensions;
 
 use crate::connections::Caller;
 
-/// Returns the peer that sent a request. Every TLS connection carries a peer, and plaintext connections do not. An
+/// Returns the authenticated identity of the peer that sent a request, or `Peer::Plain` for a plaintext connection. An
 /// in-process caller may put its own `Peer` in the extensions.
 #[must_use]
 pub fn request_peer(extensions: &Extensions) -> Peer {
@@ -15,10 +15,11 @@ pub fn request_peer(extensions: &Extensions) -> Peer {
     connected.or_else(|| extensions.get().copied()).unwrap_or(Peer::Plain)
 }
 
-/// Permits the administration of the cluster to operators, and to nodes, which forward calls that only the leader can serve.
+/// Checks that `peer` may administer the cluster. Operators may, and so may nodes, because they forward admin calls to
+/// the leader. Without TLS, every peer may.
 ///
 /// # Errors
-/// If the peer has another role.
+/// Fails if a TLS peer is neither an operator nor a node.
 pub fn require_admin(peer: Peer) -> Result<(), Problem> {
     match peer {
         Peer::Plain | Peer::Known(Role::Operator | Role::Node(_)) => Ok(()),
@@ -30,8 +31,8 @@ pub fn require_admin(peer: Peer) -> Result<(), Problem> {
     }
 }
 
-/// Returns whether a peer may read all transactions of a private ledger. Operators may, because they take backups. A
-/// validator sees only the bundles that it is sent, which requires an admitted key.
+/// Returns whether a peer may read all transactions of a private ledger. Operators have this access because they take
+/// backups. Validators do not: they see only the bundles sent to them, and only if their key is configured.
 #[must_use]
 pub const fn has_full_read_access(peer: Peer) -> bool {
     match peer {
@@ -42,7 +43,8 @@ pub const fn has_full_read_access(peer: Peer) -> bool {
     }
 }
 
-/// Checks that `peer` may read `resource` on a private ledger, where the resource reveals every party's transactions.
+/// Checks that `peer` has full read access to a private ledger. Call this before serving a `resource` that reveals
+/// every party's transactions.
 ///
 /// # Errors
 /// If the peer's role does not grant full read access.

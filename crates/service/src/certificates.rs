@@ -1,4 +1,4 @@
-//! A process's certificates: read at the start, and again whenever the files change.
+//! Loads a process's TLS certificates at startup, and reloads them whenever the files change.
 
 use std::net::SocketAddr;
 
@@ -8,7 +8,7 @@ use tls::{Files, Identity, Role, TlsFault};
 /// is not configured.
 ///
 /// # Errors
-/// If the files are invalid or name another role; the message says what to do.
+/// Fails if the files are invalid, or if the certificate is for another role. The error message gives the remedy.
 pub fn load_tls_identity(files: Option<&Files>, role: Role, listen: SocketAddr) -> Result<Option<Identity>, TlsFault> {
     let Some(files) = files else {
         if listen.ip().is_loopback() {

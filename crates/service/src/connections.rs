@@ -1,9 +1,8 @@
-//! Incoming connections: limited in total and per address, and closed if they stay silent.
+//! Limits incoming connections, in total and per IP address, and closes connections that send nothing.
 //!
-//! Each connection costs a file descriptor and a task before it has sent a byte. So a server accepts only as many as leave enough
-//! descriptors for the disks, and limits the share of each address. Subscribers may use only part of each limit, and idle
-//! connections make room for new ones, so calls and probes get through. If the operating system cannot accept a connection, the
-//! server pauses and continues.
+//! Each connection uses a file descriptor and a task even before it sends any data. The total limit leaves enough
+//! descriptors for storage. Subscriptions may use only part of each limit, and idle connections are evicted in favour
+//! of new ones, so that calls and health probes can still connect. If `accept` fails, the server pauses and retries.
 
 mod table;
 mod requests;
@@ -35,15 +34,18 @@ pub(crate) use table::{ConnectionTable, EVICTED_CONNECTIONS, REFUSED_CONNECTIONS
 /// The maximum number of connections per server. Normal load reaches thousands of clients, whereas tens of thousands
 /// indicate an attack.
 pub const CONNECTIONS_MAX: usize = 8_192;
-/// Each of a process's two servers limits its connections to the open-file limit divided by this value.
+/// The process's open-file limit is divided by this value to get one server's connection limit. A process runs up to
+/// two servers, so half of its file descriptors remain for other uses.
 const OPEN_FILES_DIVISOR: usize = 4;
 /// The open-file limit to assume if the system reports none. This is a common default.
 const OPEN_FILES_DEFAULT: usize = 1_024;
-/// How long a connection may take to send its first bytes. Longer than three lost packets on the slowest link.
+/// The timeout for receiving the first bytes of a new connection. It allows for three retransmissions on the slowest
+/// link.
 pub const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A connection is closed if its peer accepts no data for this long, which frees whatever its response holds.
+/// How long a write may stay blocked because the peer is not reading. The connection is then closed, which frees the
+/// response's resources.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Pause after a failed accept. File descriptors become free as connections end.
+/// The delay before a failed `accept` is retried, which gives closing connections time to free file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Raises this process's limit of open files to the maximum that it may set, and returns the limit.
@@ -60,7 +62,7 @@ pub fn connections_max(open_files: usize) -> usize {
     (open_files / OPEN_FILES_DIVISOR).clamp(1, CONNECTIONS_MAX)
 }
 
-/// A listener that enforces the limits.
+/// A TCP listener that limits the number of connections, in total and per IP address.
 #[derive(Debug)]
 pub struct LimitedListener {
     listener: TcpListener,
@@ -81,13 +83,14 @@ impl LimitedListener {
         Arc::clone(&self.table)
     }
 
-    /// Requires a TLS handshake on every connection if there is an identity.
+    /// Requires TLS on every connection, using the certificate in `identity`. With `None`, connections remain
+    /// plaintext.
     #[must_use]
     pub fn with_tls(self, identity: Option<Identity>, protocol: ApplicationProtocol) -> Self {
         Self { tls: identity.map(|identity| (identity, protocol)), ..self }
     }
 
-    /// Waits for the next connection within the limits.
+    /// Waits for and returns the next connection. Connections that exceed the limits are closed and skipped.
     pub async fn accept(&self) -> Connection {
         loop {
             let (stream, address) = match self.listener.accept().await {
@@ -119,7 +122,7 @@ impl LimitedListener {
         }
     }
 
-    /// An endless stream of connections.
+    /// Converts the listener into an endless stream of accepted connections.
     pub fn incoming(self) -> impl Stream<Item = io::Result<Connection>> {
         futures::stream::unfold(self, |connections| async {
             let connection = connections.accept().await;
@@ -128,10 +131,10 @@ impl LimitedListener {
     }
 }
 
-/// The other end of a connection, as handlers of its requests see it.
+/// Information about a connection's client, which is passed to request handlers.
 #[derive(Debug, Clone)]
 pub struct Caller {
-    /// The IP address.
+    /// The client's IP address.
     pub address: IpAddr,
     /// The role and subject of the caller's certificate, if the caller presented one.
     pub peer: PeerSlot,
@@ -279,7 +282,7 @@ mod tests {
         }
         let open = [connections.accept().await, connections.accept().await];
         let _busy = open.each_ref().map(|connection| connection.permit.handle.begin_request());
-        // the third connection is closed while the server waits for the next one
+        // Call `accept` again, so that the listener closes the third connection, which exceeds the limit.
         let mut excess = clients.pop().unwrap();
         let read_result = tokio::select! {
             _ = connections.accept() => panic!("one address may use only two of the four connections"),
@@ -301,7 +304,7 @@ mod tests {
             let mut connection = connections.accept().await;
             let mut buffer = vec![0; message.len()];
             connection.read_exact(&mut buffer).await.unwrap();
-            // time is paused, so it jumps to the earliest timer
+            // This wait takes no real time, because the paused clock jumps to the earliest timer.
             let next = tokio::time::timeout(PREFACE_TIMEOUT * 3, connection.read_u8()).await;
             assert_eq!(next.is_err(), stays_open, "{message:?}: {next:?}");
         }

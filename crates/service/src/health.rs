@@ -1,5 +1,5 @@
-//! Health conditions. Each role has one list of them, which feeds its readiness probe, status, log and metrics
-//! (docs/operating/health.md).
+//! The health conditions of a process, such as a full disk. One list of conditions drives the process's readiness
+//! probe, status, log and metrics (docs/operating/health.md).
 //!
 //! ```text
 //! ProcessHealth (certificate, disks, log, connections) ─┐
@@ -25,10 +25,11 @@ pub(crate) use incidents::IncidentCounter;
 pub use process::ProcessHealth;
 pub use report::{Condition, HealthReport, Severity};
 
-/// How often the conditions are compared with those that were logged last.
+/// The interval at which health conditions are checked for changes to log.
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The source of a role's health reports. Clones share it.
+/// Produces health reports by combining the checks common to all processes with role-specific checks. Clones share
+/// their state.
 #[derive(Clone)]
 pub struct HealthMonitor {
     process: ProcessHealth,
@@ -48,7 +49,7 @@ impl HealthMonitor {
         Self { process, role_checks: Arc::new(role_checks) }
     }
 
-    /// The current conditions: those of the process, then those of its role.
+    /// Runs the common and role-specific health checks, and returns the resulting report.
     pub fn report(&self) -> HealthReport {
         let mut report = self.process.report();
         (self.role_checks)(&mut report);
@@ -72,7 +73,7 @@ impl HealthMonitor {
                 match severity {
                     Severity::Warning => tracing::warn!(condition = name, "{message}"),
                     Severity::NotReady if has_been_ready => tracing::warn!(condition = name, "not ready: {message}"),
-                    // Not being ready is normal during startup.
+                    // Log at info level, because it is normal not to be ready during startup.
                     Severity::NotReady => tracing::info!(condition = name, "not ready yet: {message}"),
                 }
             }

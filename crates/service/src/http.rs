@@ -37,7 +37,8 @@ pub fn with_probes_and_metrics<M: Metrics>(
         .method_not_allowed_fallback(rest::no_such_method)
 }
 
-/// The route `/`, which links to the probes, the metrics and these paths, each with its description.
+/// Returns a router that serves an index page at `/`, with links to the health probes, the metrics and each
+/// `(path, description)` in `links`.
 pub fn index_router<S: Clone + Send + Sync + 'static>(role: &str, links: &[(&str, &str)]) -> Router<S> {
     let shared =
         [("health/ready", "readiness"), ("health/conditions", "health conditions"), ("metrics", "Prometheus metrics")];
@@ -53,7 +54,7 @@ pub fn index_router<S: Clone + Send + Sync + 'static>(role: &str, links: &[(&str
     Router::new().route("/", get(axum::response::Html(page)))
 }
 
-/// The routes `/health/ready` and `/health/conditions`.
+/// Returns a router that serves `/health/ready` and `/health/conditions`.
 pub fn readiness_router<S: Clone + Send + Sync + 'static>(health: HealthMonitor) -> Router<S> {
     Router::new().route("/health/ready", get(ready)).route("/health/conditions", get(conditions)).with_state(health)
 }
@@ -63,7 +64,8 @@ async fn ready(State(health): State<HealthMonitor>) -> (StatusCode, String) {
     if report.is_ready() {
         return (StatusCode::OK, "ready".to_owned());
     }
-    // A slow DNS lookup does not fail readiness, but may explain a condition that does.
+    // Also list DNS lookup problems. They do not fail readiness themselves, but may explain why the process is not
+    // ready.
     let blocking = report.blocking_conditions().map(|condition| condition.message.to_owned());
     let reasons: Vec<String> = blocking.chain(tls::lookup_problems()).collect();
     (StatusCode::SERVICE_UNAVAILABLE, reasons.join("; "))

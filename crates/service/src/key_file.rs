@@ -16,7 +16,7 @@ use crate::lost_state::{Inventory, LostState, refuse_unless_accepted};
 pub struct KeyFile<'a> {
     /// The path of the key file.
     pub path: &'a Path,
-    /// The value of `--accept-lost`.
+    /// The value of `--accept-lost`, with which the operator can allow a lost key to be replaced.
     pub accept_lost: Option<&'a str>,
     /// A description of the consequences of replacing a lost key. See [`LostState::consequence`].
     pub consequence: &'static str,
@@ -45,7 +45,8 @@ impl KeyFile<'_> {
         Ok(SigningKey::from_seed(seed.map_or_else(|| create(self.path), Ok)?))
     }
 
-    /// Returns whether the inventory in the key file's directory records that the key has been used.
+    /// Returns whether this key has been used before, according to the inventory file (the list of previously used
+    /// state) in the key's directory.
     ///
     /// # Errors
     /// If the inventory cannot be read.
@@ -54,7 +55,8 @@ impl KeyFile<'_> {
         Ok(inventory.entries()?.contains(&entry))
     }
 
-    /// Records in the inventory in the key file's directory that the key is in use.
+    /// Adds the key to the inventory file (the list of previously used state) in its directory, so that a later loss of
+    /// the key is detected.
     pub fn record(self) {
         let (inventory, entry) = Inventory::for_path(self.path);
         // Ignore a read-only directory, such as a mounted secret, because no replacement key can be created there

@@ -2,7 +2,8 @@
 //! (docs/operating/lost-state.md).
 //!
 //! Before a process creates any state, it lists the previously used state that is now missing, and calls
-//! [`refuse_unless_accepted`]. The process infers previous use from its other files, or from an [`Inventory`].
+//! [`check_losses_accepted`]. The process infers previous use from its other files, or from its inventory file
+//! ([`StateInventory`]).
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
@@ -10,11 +11,11 @@ use std::path::{Path, PathBuf};
 
 use crate::settings::trim_quotes;
 
-/// The name of an inventory's file.
+/// The name of the inventory file, which lists the keys and other state that a process has used.
 pub const INVENTORY_FILE: &str = "seriatim-inventory.txt";
 const INVENTORY_HEADER: &str = "# Seriatim has used the state listed here, and refuses to start without it.\n";
 
-/// State that a process has used before, and that is missing now.
+/// Persistent state, such as a key file or a database, that a process has used before and that is now missing.
 #[derive(Debug, Clone)]
 pub struct LostState {
     /// The value of `--accept-lost` that allows the process to start without this state.
@@ -25,7 +26,7 @@ pub struct LostState {
     pub consequence: &'static str,
 }
 
-/// The reason why a process does not start, with the remedies.
+/// The error that prevents startup when previously used state is missing. The message lists the remedies.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct LostStateFault(String);
@@ -58,25 +59,28 @@ pub fn refuse_unless_accepted(lost: &[LostState], accepted: Option<&str>) -> Res
     Ok(())
 }
 
-/// A text file that lists state which has been in use, one entry per line. Several processes may share it.
+/// A text file that lists the keys and other state that have been used, one per line, so that their loss can be
+/// detected. Several processes may share the file.
 #[derive(Debug, Clone)]
 pub struct Inventory(PathBuf);
 
 impl Inventory {
-    /// Returns the inventory in `directory`. The directory and the inventory file need not exist yet.
+    /// Returns a handle to the inventory file (the list of previously used state) in `directory`. Neither the directory
+    /// nor the file need exist yet.
     #[must_use]
     pub fn in_directory(directory: &Path) -> Self {
         Self(directory.join(INVENTORY_FILE))
     }
 
-    /// The inventory in the directory that contains `path`, and the entry that stands for `path` in it.
+    /// Returns the inventory file that tracks `path`, which is in the same directory, and the entry name for `path` in
+    /// that file.
     #[must_use]
     pub fn for_path(path: &Path) -> (Self, String) {
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         (Self(path.with_file_name(INVENTORY_FILE)), name)
     }
 
-    /// The recorded entries; none if there is no inventory yet.
+    /// Reads the entries of the inventory file. Returns an empty set if the file does not exist yet.
     ///
     /// # Errors
     /// If the file exists and cannot be read.
@@ -88,7 +92,8 @@ impl Inventory {
         }
     }
 
-    /// Adds an entry. Call it after the state is durable, so that a crash in between does not look like a loss.
+    /// Adds an entry to the inventory file. Call this only after the listed state is durable, so that a crash cannot be
+    /// mistaken for a loss of that state.
     ///
     /// # Errors
     /// If the inventory file cannot be read or written.
@@ -96,7 +101,8 @@ impl Inventory {
         self.update(|entries| entries.extend([entry.to_owned()]))
     }
 
-    /// Changes the entries atomically and durably. Writes nothing if they stay the same.
+    /// Applies `change` to the inventory's entries, atomically and durably. Skips the write if the entries are
+    /// unchanged.
     ///
     /// # Errors
     /// If the file cannot be read or written.

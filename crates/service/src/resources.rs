@@ -1,10 +1,10 @@
-//! The memory and the cores that this process may use: those of the machine, or less in a cgroup.
+//! Detects the memory and CPU cores available to this process, taking cgroup limits into account.
 
 use std::fs;
 use std::num::NonZeroUsize;
 use std::path::Path;
 
-/// The number of cores, within the CPU quota.
+/// Returns the number of CPU cores available to the process, taking its CPU quota into account.
 #[must_use]
 pub fn cores() -> NonZeroUsize {
     std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN)

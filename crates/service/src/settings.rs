@@ -1,4 +1,4 @@
-//! Every setting is a flag, an environment variable and a key of a TOML file.
+//! Process settings, each of which can be given as a flag, an environment variable or a key in a TOML file.
 //!
 //! A flag overrides the environment, the environment overrides the file, and the file overrides the default. A role declares its
 //! settings with [`settings!`](crate::settings!), where every value is optional, and converts them to a complete configuration.
@@ -24,20 +24,20 @@ const CLUSTER_DEFAULT: &str = "local";
 /// An error in a process's configuration. The message says how to fix it.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigFault {
-    /// The file cannot be read.
+    /// The configuration file cannot be read.
     #[error("configuration file {path}: {source}")]
     File {
-        /// The file's path.
+        /// The path of the configuration file.
         path: PathBuf,
         /// The error from the operating system.
         source: std::io::Error,
     },
-    /// The file is not valid TOML, or has an unknown key or a wrong value.
+    /// The configuration file is not valid TOML, or contains an unknown key or an invalid value.
     #[error("configuration file {path}: {source}")]
     Syntax {
-        /// The file's path.
+        /// The path of the configuration file.
         path: PathBuf,
-        /// The parser's error, with the line.
+        /// The TOML parser's error, which includes the line number.
         source: Box<toml::de::Error>,
     },
     /// Settings are missing or contradict one another.
@@ -82,7 +82,8 @@ pub trait Settings: Clone + Default + Serialize + DeserializeOwned {
     fn or(self, other: Self) -> Self;
 }
 
-/// Defines a struct of optional settings and how two such structs combine. The traits that it derives must be in scope.
+/// Defines a struct of optional settings, and implements `Settings` to merge two instances. `Args`, `Serialize` and
+/// `Deserialize` must be in scope.
 #[macro_export]
 macro_rules! settings {
     ($(#[$meta:meta])* $name:ident { $($(#[$field_meta:meta])* $field:ident: $type:ty,)* }) => {
@@ -128,7 +129,7 @@ pub fn trim_padding(text: &str) -> &str {
 #[must_use]
 pub fn trim_quotes(text: &str) -> &str {
     let text = trim_padding(text);
-    // in `"a","b"`, the quotes belong to the items
+    // Do not strip the outer quotes of a list such as `"a","b"`, because they belong to its items.
     let strip_quote =
         |quote: char| text.strip_prefix(quote)?.strip_suffix(quote).filter(|it| !it.contains(&format!("{quote},")));
     strip_quote('"').or_else(|| strip_quote('\'')).map_or(text, trim_quotes)

@@ -1,4 +1,4 @@
-//! Log lines and traces of a process, and how it handles panics.
+//! Sets up logging, trace export and panic handling for a process.
 
 mod queue;
 mod spans;
@@ -32,22 +32,23 @@ pub use spans::{SpanMetrics, init_traces, shut_down_traces, span_metrics};
 const FILTER_DEFAULT: &str = "info,openraft=warn,openraft::raft::responder=error,openraft::core::heartbeat=off,\
     openraft::replication=error,openraft::engine::handler::replication_handler=error,openraft::raft::raft_inner=off,\
     h2=warn,hyper=warn,tonic=warn,tower=warn,opentelemetry=warn";
-/// The environment variable with directives that are added to the default, in the syntax of `tracing_subscriber::EnvFilter`. If
-/// it sets a global level below warnings, it replaces the default.
+/// The environment variable for log filter directives, in the syntax of `tracing_subscriber::EnvFilter`. The directives
+/// extend the default filter, or replace it if they set the global level to `error` or `off`.
 pub const FILTER_VARIABLE: &str = "SERIATIM_LOG";
 
-/// The directives in use, and the handle that replaces them. `None` until [`init`] has installed the log.
+/// The active log filter directives, and the handle for changing them at run time. `None` until [`init`] has set up
+/// logging.
 static LOG_LEVEL: Mutex<Option<(String, reload::Handle<EnvFilter, Registry>)>> = Mutex::new(None);
 
 /// The queue of log lines. It buffers 1 MiB (several thousand lines) while standard error is blocked.
 static QUEUE: LogQueue = LogQueue::new(1 << 20);
-/// Whether a thread writes the queue to standard error. Unset before [`init`].
+/// Whether the background thread that writes queued log lines to standard error has started. Unset before [`init`].
 static HAS_WRITER: OnceLock<bool> = OnceLock::new();
-/// How long [`flush`] waits for a log collector that does not read.
+/// The maximum time that [`flush`] waits for queued log lines to be written, in case the log collector has stalled.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Writes log lines to standard error from a background thread; call [`flush`] before the process exits.
-/// Only the first call in a process has an effect.
+/// Initialises logging to standard error through a background thread. Only the first call in a process has an effect.
+/// Call [`flush`] before the process exits.
 pub fn init(format: LogFormat) {
     let text = std::env::var(FILTER_VARIABLE).unwrap_or_default();
     let filter = build_filter(&text);
@@ -58,7 +59,7 @@ pub fn init(format: LogFormat) {
         tracing_subscriber::registry().with(filter),
         tracing_subscriber::fmt::layer().with_writer(log_writer()),
     );
-    // fails if the process (a test) has installed its own subscriber already
+    // Install the subscriber. This fails if the process already has a subscriber, as a test may.
     let installed = match format {
         LogFormat::Text => registry.with(lines.with_ansi(std::io::stderr().is_terminal())).try_init(),
         LogFormat::Json => registry.with(lines.json().flatten_event(true)).try_init(),
@@ -96,7 +97,7 @@ pub fn print_exit_message(message: &str) {
         QUEUE.push(format!("{message}\n").into_bytes());
         flush();
     } else {
-        // there is nowhere else to report a failure
+        // Ignore a write error, because there is nowhere else to report it.
         drop(writeln!(std::io::stderr(), "{message}"));
     }
 }
@@ -149,18 +150,19 @@ fn build_filter(text: &str) -> Result<EnvFilter, ParseError> {
     EnvFilter::try_new(format!("{FILTER_DEFAULT},{text}").trim_end_matches(','))
 }
 
-/// The beginning of the standard library's panic message when printing fails.
+/// The prefix of the panic message that the standard library uses when `println!` or `eprintln!` fails.
 const PRINT_FAILURE_PREFIX: &str = "failed printing to std";
 
-/// Logs a panic and aborts the process before it can do harm, because a panic is a bug. There is one exception: when printing
-/// fails, for example because `head` has closed the pipe, the process just exits.
+/// Installs a panic hook that logs the panic and aborts the process, because a panic is a bug. If the panic comes from
+/// a failed print, for example because `head` has closed the pipe, the process exits without aborting.
 pub fn abort_on_panic() {
     std::panic::set_hook(Box::new(|panic| {
         let text = panic.payload().downcast_ref::<String>();
         match text.filter(|text| text.starts_with(PRINT_FAILURE_PREFIX)) {
             Some(text) if text.contains("Broken pipe") => std::process::exit(0),
             Some(text) => {
-                // For example a full disk. Standard error may still work.
+                // Printing failed for a reason other than a broken pipe, such as a full disk. Report that on standard
+                // error, which may still work.
                 print_exit_message(&format!("seriatim: {text}"));
                 std::process::exit(1);
             }

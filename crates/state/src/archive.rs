@@ -1,4 +1,5 @@
-//! On-disk storage for the checker's replay archive. Each fact is a row of a [`ScratchTable`].
+//! On-disk storage for the history records that the checker needs during a replay, such as sequenced transactions and
+//! spent outputs. Each record (a `Fact`) is a row of a [`ScratchTable`].
 
 use std::io;
 use std::path::Path;
@@ -15,14 +16,14 @@ use storage::{RowExpiry, ScratchTable};
 struct DiskArchive {
     table: ScratchTable,
     horizon: Arc<Mutex<HistoryHorizon>>,
-    /// Prefetched keys that the table does not have.
+    /// A negative cache of the keys that a prefetch found to be absent from the table.
     absent_keys: Mutex<HashSet<FactKey>>,
-    /// Keeps facts from being added during a prefetch.
+    /// A lock that prevents rows from being added during a prefetch, which would make `absent_keys` stale.
     add_lock: RwLock<()>,
 }
 
-/// Opens an on-disk archive under `parent`, starting from the archive in `saved` if given. Both directories must be on
-/// the same file system. This function is a [`checker::archive::OpenArchive`].
+/// Opens the checker's on-disk store of replay history under `parent`, starting from the copy in `saved` if given. Both
+/// directories must be on the same file system. This function can be used as a [`checker::archive::OpenArchive`].
 ///
 /// # Errors
 /// The saved archive is missing or corrupt.
@@ -41,7 +42,7 @@ pub fn open_archive(parent: &Path, saved: Option<&Path>) -> io::Result<Arc<dyn A
     }))
 }
 
-/// Decodes a fact from a row, whose key and value together form the fact's encoding.
+/// Decodes a replay history record from a table row. The record's encoding is the row's key followed by its value.
 fn decode(key: &[u8], value: &[u8]) -> io::Result<Fact> {
     borsh::from_reader(&mut io::Read::chain(key, value))
 }
@@ -61,7 +62,7 @@ impl Archive for DiskArchive {
             let absent_keys = self.absent_keys.lock();
             keys.iter().filter(|key| !absent_keys.contains(key)).copied().collect()
         };
-        // ignore read errors: the replay repeats the read and reports the error in log order
+        // Ignore read errors, because the replay repeats the read and reports the error in log order.
         unknown.retain(|key| matches!(self.table.get(&canonical_bytes(key)), Ok(None)));
         self.absent_keys.lock().extend(unknown);
     }

@@ -1,11 +1,12 @@
-//! Stores asset descriptions in their own rows, so that they survive the pruning of the batches that contain them.
+//! Stores asset descriptions (names and decimal places) in their own rows, so that they survive the pruning of the
+//! batches that published them.
 //!
 //! | Key in `Meta` | Value |
 //! |---|---|
 //! | `asset`, issuer, padded symbol, log position | the description |
 //!
-//! The ledger rejects a second description of an asset only while it retains the reference to the first. A description
-//! accepted after that also gets a row, which is never read.
+//! The ledger rejects a second description of an asset, but only during the reference retention period. A description
+//! that is accepted after that period is stored but never read.
 
 use borsh::BorshDeserialize;
 use ledger::note::AssetDescription;
@@ -17,13 +18,14 @@ use super::{LedgerState, StateFault, first_use};
 
 const ASSET_KEY_PREFIX: &[u8] = b"asset";
 
-/// An asset's description, and whether the asset was used before it was described.
+/// An asset's description (its name and decimal places), and whether the asset was used before the issuer published
+/// that description.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AssetRecord {
     /// The asset's first description, with the log position of the transaction that carried it.
     pub description: Option<(Sequence, AssetDescription)>,
-    /// Whether an output of the asset was created before the asset had a description, or in the same transaction.
-    /// `None` if unknown, because an older release had already pruned the history at the description's position.
+    /// Whether an output of the asset was created before, or in, the transaction that declared the asset's name and
+    /// decimal places. `None` if unknown, because an older release had already pruned that transaction.
     pub used_undescribed: Option<bool>,
 }
 
@@ -35,18 +37,20 @@ pub(super) fn description_key(asset: &AssetType, sequence: Sequence) -> Vec<u8> 
     [description_prefix(asset).as_slice(), &sequence.get().to_be_bytes()].concat()
 }
 
-/// If `key` is the `Meta` key of a description, returns the prefix shared by all descriptions of that asset.
+/// If `key` belongs to an asset description row in the `Meta` table, returns the key prefix that all descriptions of
+/// that asset share.
 pub(super) fn description_prefix_of(key: &[u8]) -> Option<&[u8]> {
     key.split_last_chunk::<8>().map(|(prefix, _position)| prefix).filter(|prefix| prefix.starts_with(ASSET_KEY_PREFIX))
 }
 
 impl LedgerState {
-    /// The first description of an asset, if its issuer has given one.
+    /// Returns the first description (name and decimal places) that the asset's issuer published, if any.
     pub fn description(&self, asset: &AssetType) -> Result<Option<AssetDescription>, StateFault> {
         Ok(self.query(|view| view.description(asset))?.map(|(_, description)| description))
     }
 
-    /// Returns an asset's first description, and whether the asset was used before it was described.
+    /// Returns the name and decimal places that the asset's issuer first declared, and whether the asset was used
+    /// before then.
     pub fn asset(&self, asset: &AssetType) -> Result<AssetRecord, StateFault> {
         self.query(|view| {
             let (description, first_use) = (view.description(asset)?, view.first_use(asset)?);
@@ -74,7 +78,7 @@ impl View<'_> {
                 .map(Some)
                 .ok_or(StateFault::UnreadableRow("meta/asset"));
         }
-        // the oldest overlay comes last
+        // Take the last match to get the earliest description, because the in-memory overlays are ordered newest first.
         Ok(self.overlays().filter_map(|overlay| overlay.descriptions.get(asset)).last().cloned())
     }
 }

@@ -4,8 +4,9 @@
 //! prover's chain, and it covers existing batches. Verifying the statement itself is left to clients. However, an alarm
 //! is raised if a prover reports an error, or if its proof contradicts this ledger or another prover.
 //!
-//! From protocol 12 on, a key's chain may skip batches, and the key may attest skipped batches later. Such a *backfill* has no
-//! predecessor and is not part of the chain, so the chain stays intact when old batches are pruned.
+//! From protocol 12 on, a prover's chain of attestations may skip batches, and the prover may attest the skipped
+//! batches later. That later attestation, called a *backfill*, has no predecessor and is not part of the chain, so the
+//! chain stays intact when old batches are pruned.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,8 +28,8 @@ use super::query::{ReadKey, read_all};
 use super::tables::View;
 use super::{CoreRow, LedgerState, ProofGap, StateFault};
 
-/// The maximum size of an accepted attestation, in bytes. The bundle size limit suffices, because an attestation names
-/// at most one pattern per transaction, and a pattern's hash is shorter than a transaction.
+/// The maximum size of an accepted attestation, in bytes. The bundle size limit is enough, because an attestation
+/// contains at most one hash per transaction, and a hash is smaller than a transaction.
 pub const ATTESTATION_BYTES_MAX: usize = Limits::V1.bundle_bytes_max;
 /// The maximum number of attestations in one response.
 pub const PAGE_ATTESTATIONS_MAX: usize = 1_000;
@@ -47,7 +48,7 @@ const BY_NUMBER_PREFIX: u8 = 0;
 /// Key prefix of the index rows that map an attestation's last batch and prover to its number.
 const BY_BATCH_PREFIX: u8 = 1;
 
-/// Why an attestation is refused.
+/// The reason why the ledger refuses an attestation.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AttestationRefusal {
     /// The bytes are not an attestation.
@@ -67,12 +68,12 @@ pub enum AttestationRefusal {
     OutOfSequence {
         /// The first batch that the attestation covers.
         first: u64,
-        /// The batch after the prover's last attestation.
+        /// The batch with which the attestation should begin: the batch after those that the prover last attested.
         expected: u64,
         /// The hash of the prover's last attestation.
         predecessor: Hash,
     },
-    /// The prover's key has skipped batches so often that it has reached the limit of separate proved ranges.
+    /// The attestation would exceed the limit on the number of disjoint batch ranges that one prover may prove.
     #[error(
         "this prover's key has proved {KEY_RANGES_MAX} separate ranges of batches, which is the limit: replace the key"
     )]
@@ -96,8 +97,8 @@ pub struct ProverProgress {
     pub number: u64,
     /// The last batch that the prover has attested.
     pub last_batch: u64,
-    /// The last batch of the prover's unbroken run of proofs. Equal to `last_batch` until a verdict is not a proof, and
-    /// then fixed at the batch before that verdict, or at 0 if that was the prover's first verdict.
+    /// The last batch in the prover's unbroken run of proofs, which stops at its first refuted or inconclusive verdict.
+    /// It equals `last_batch` if every verdict was a proof, and is 0 if the first verdict was not.
     pub proved_batch: u64,
     /// Number of batches that the prover reported as proved.
     pub proved: u64,
@@ -108,8 +109,9 @@ pub struct ProverProgress {
 }
 
 impl ProverProgress {
-    /// The stored alarm, or else an alarm for an inconclusive verdict. The latter is derived, so it does not depend on the
-    /// protocol version under which the verdict was recorded.
+    /// Returns the prover's stored alarm or, if there is none, an alarm for an inconclusive verdict. Alarms for
+    /// inconclusive verdicts are computed on demand, so they do not depend on the protocol version that recorded the
+    /// verdict.
     pub fn reported_alarm(&self) -> Option<Alarm> {
         self.alarm.clone().or_else(|| {
             let batch = self.first_unproved().filter(|_| self.inconclusive > 0)?;
@@ -119,8 +121,10 @@ impl ProverProgress {
         })
     }
 
-    /// The first batch that the prover attested without proving it. If that was its very first batch, the number is derived from
-    /// the counts, and refutations whose alarm was cleared can make it too high.
+    /// Returns the first batch for which the prover's verdict was refuted or inconclusive, if any.
+    ///
+    /// If the prover's very first verdict was not a proof, the batch number is only an estimate. The estimate may be
+    /// too high once the alarm for a refutation has been cleared.
     pub fn first_unproved(&self) -> Option<u64> {
         (self.proved_batch < self.last_batch).then(|| match (self.proved_batch, &self.alarm) {
             (0, Some(alarm)) => self.first_batch_upper_bound().min(alarm.batch),
@@ -129,14 +133,14 @@ impl ProverProgress {
         })
     }
 
-    /// Returns an upper bound on the first batch that the prover attested. The bound is too high by the number of
-    /// refuted batches, which is not stored.
+    /// Estimates the first batch that the prover attested, by counting back from its last batch. The result is an upper
+    /// bound, because refuted batches are not counted.
     pub(super) const fn first_batch_upper_bound(&self) -> u64 {
         (self.last_batch + 1).saturating_sub(self.proved + self.inconclusive)
     }
 }
 
-/// An error in the ledger or in a prover.
+/// An alarm raised by an attestation, which indicates an error in either the ledger or a prover.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Alarm {
     /// The first batch affected by the error.
@@ -145,31 +149,33 @@ pub struct Alarm {
     pub description: String,
 }
 
-/// The state of all provers. Written with every flush.
+/// The attestation count and the progress of every prover, persisted with every flush.
 #[derive(Debug, Clone, Default, BorshSerialize, BorshDeserialize)]
 pub(super) struct Proofs {
-    /// Number of attestations so far, which is also the number of the last one.
+    /// The total number of attestations, which equals the sequence number of the latest attestation.
     pub(super) count: u64,
     pub(super) provers: BTreeMap<Party, ProverProgress>,
 }
 
-/// The progress of the provers.
+/// A summary of how far the provers have proved the ledger.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProofProgress {
-    /// Number of attestations so far, which is also the number of the last one.
+    /// The total number of attestations, which equals the sequence number of the latest attestation.
     pub attestations: u64,
-    /// The required number of provers have proved every batch up to this one, except acknowledged gaps. Before protocol 12,
-    /// batches that a new key has skipped go unnoticed.
+    /// The last batch of the unbroken range that the required number of provers have proved. Proof gaps that the
+    /// operator has acknowledged do not break the range. Before protocol version 12, neither do batches that a new
+    /// prover skipped.
     pub attested_batch: u64,
-    /// Number of provers that have to agree.
+    /// The number of provers that must prove a batch for it to count as attested.
     pub required: u16,
-    /// The configured provers, and the state of those that have attested.
+    /// The progress of each configured prover, or `None` for a prover that has not attested yet.
     pub provers: BTreeMap<Party, Option<ProverProgress>>,
-    /// The open gaps, by the key that reported them, which may have been removed. Empty before protocol 10.
+    /// The ranges of batches that still need proofs, keyed by the prover that failed to prove each range. That prover
+    /// may have been removed since. Empty before protocol version 10.
     pub gaps: BTreeMap<Party, ProofGap>,
 }
 
-/// An attestation that was admitted, and the rows that store it.
+/// An attestation that has passed validation, with the prover's new progress and the table rows to write.
 pub(super) struct AdmittedAttestation {
     pub(super) prover: Party,
     pub(super) progress: ProverProgress,
@@ -198,7 +204,7 @@ impl Proofs {
 }
 
 impl CoreRow {
-    /// See [`ProofProgress::attested_batch`].
+    /// Returns the batch up to which enough provers have proved every batch. See [`ProofProgress::attested_batch`].
     pub(super) fn attested_batch(&self) -> u64 {
         let set = &self.configuration.provers;
         let ends = set.keys.iter().filter_map(|key| self.proofs.provers.get(key)).map(|progress| progress.proved_batch);
@@ -246,18 +252,19 @@ pub(super) fn admit(
         Verdict::Refuted(counterexample) => (0, 0, Some(counterexample.to_string())),
     };
     let head_mismatch = head_mismatch(view, &attestation)?;
-    // a proof that ends at a different head proves nothing about this ledger
+    // Count the attestation as a proof only if its final head matches this ledger's head for the same batch.
     let is_proof = refuted.is_none() && inconclusive == 0 && head_mismatch.is_none();
     let alarm = match refuted.or(head_mismatch) {
         Some(description) => Some(description),
         None => find_contradiction(view, &attestation)?,
     };
     let alarm = alarm.map(|description| Alarm { batch: first_batch, description });
-    // a backfill does not move the end of the chain
+    // If the attestation covers older batches that the prover had skipped, do not update the prover's last hash and
+    // last batch.
     let later = before.filter(|before| core.coverage.is_some() && last_batch < before.last_batch);
     let (last, chain_end) = later.map_or_else(|| (attestation.hash(), last_batch), |it| (it.last_hash, it.last_batch));
     let proved_batch = match before {
-        // after a gap, further proofs do not extend the proved range
+        // Once the prover has failed to prove a batch, its later proofs do not extend the proved range.
         Some(before) if before.proved_batch < before.last_batch => before.proved_batch,
         Some(_) | None if is_proof => chain_end,
         before => before.map_or(0, |_| first_batch - 1),
@@ -269,7 +276,7 @@ pub(super) fn admit(
         proved_batch,
         proved: before.map_or(0, |before| before.proved) + proved,
         inconclusive: before.map_or(0, |before| before.inconclusive) + inconclusive,
-        // retain the first alarm, because it shows the original error
+        // Retain the first alarm, because it shows the original error.
         alarm: before.and_then(|before| before.alarm.clone()).or_else(|| alarm.clone()),
     };
     let rows =
@@ -327,7 +334,8 @@ fn decode_and_validate(
     Ok(attestation)
 }
 
-/// Describes how a proof contradicts this ledger, if it does.
+/// Returns an alarm message if the attestation proves a Merkle root that differs from this ledger's root for the same
+/// batch.
 fn head_mismatch(view: &View<'_>, attestation: &Attestation) -> Result<Option<String>, StateFault> {
     let Statement { last_batch, after, .. } = &attestation.findings.statement;
     if !attestation.findings.verdict.is_proved() || *last_batch < view.memory.core.evidence_boundary().batch {
@@ -337,7 +345,7 @@ fn head_mismatch(view: &View<'_>, attestation: &Attestation) -> Result<Option<St
     Ok((!agrees).then(|| format!("its proof of batch {last_batch} ends with another head than the ledger's")))
 }
 
-/// Describes how a proof contradicts another prover, if it does.
+/// Returns an alarm message if another prover proved one of the attestation's batches from different evidence.
 fn find_contradiction(view: &View<'_>, attestation: &Attestation) -> Result<Option<String>, StateFault> {
     let statement = &attestation.findings.statement;
     if !attestation.findings.verdict.is_proved() {
@@ -401,7 +409,8 @@ fn rows_by_batch(
     Ok(rows)
 }
 
-/// An attestation is retained while its last batch is, and until the archive has released it.
+/// The boundaries for pruning attestations. An attestation is pruned only after its last batch has been pruned and the
+/// archive no longer needs it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct AttestationRetention {
     first_batch: u64,
@@ -448,16 +457,19 @@ impl View<'_> {
         })
     }
 
-    /// Provers and numbers of all attestations that may cover one of these batches, sorted by their last batch.
+    /// Returns the prover and number of every attestation that may cover a batch in `first..=last`, sorted by the
+    /// attestation's last batch.
     fn numbers_covering(&self, first: u64, last: u64) -> Result<Vec<(Party, u64)>, StateFault> {
         let from = batch_key(first.max(self.memory.core.evidence_boundary().batch), None);
-        // an attestation covers at most `BATCHES_MAX` batches, so one that ends later begins after `last`
+        // Stop the scan `BATCHES_MAX` batches after `last`. No attestation covers more batches than that, so later
+        // attestations cannot include `last`.
         let end = batch_key(last.saturating_add(saturating::to_u64(BATCHES_MAX)), None);
         if from >= end {
-            // the batches were pruned so long ago that no retained attestation covers them
+            // The requested batches were pruned so long ago that no retained attestation covers them.
             return Ok(Vec::new());
         }
-        // all rows of every layer are read: with a limit, the result would depend on when this replica flushed
+        // Read all matching rows, both on disk and in memory. With a row limit, the result would depend on when this
+        // replica last flushed.
         let (key, range) =
             (ReadKey::Derived("attestation numbers", [&from[..], &end].concat()), from.clone()..end.clone());
         let stored = self.store.load(key, move |kv| rows_by_batch(kv, range.start, &range.end, usize::MAX))?;
@@ -467,8 +479,8 @@ impl View<'_> {
                 overlay.attestations.range(from.clone()..end.clone()).map(|(key, row)| (key.clone(), row.clone())),
             );
         }
-        // a prover's attestations do not overlap, so once one reaches `last`, that prover's later attestations are out
-        // of range
+        // For each prover, stop after the first attestation that extends to batch `last`. A prover's attestations do
+        // not overlap, so its later attestations are outside the requested range.
         let (mut covering, mut beyond) = (Vec::new(), BTreeSet::new());
         for (key, row) in rows {
             let (last_batch, prover) = read_batch_key(&key).ok_or(StateFault::UnreadableRow("attestations (key)"))?;
@@ -487,7 +499,7 @@ impl LedgerState {
         decode_and_validate(&core, &self.identity, bytes).map(drop)
     }
 
-    /// Whether these bytes are the last attestation of their prover.
+    /// Returns whether `bytes` encode the latest attestation in its prover's chain.
     #[must_use]
     pub fn is_last_attestation(&self, bytes: &[u8]) -> bool {
         let Ok(attestation) = Attestation::try_from_slice(bytes) else { return false };
@@ -496,7 +508,7 @@ impl LedgerState {
         progress.is_some_and(|progress| progress.last_hash == attestation.hash())
     }
 
-    /// The progress of the provers.
+    /// Returns a summary of how far the provers have proved the ledger.
     pub fn proof_status(&self) -> ProofProgress {
         let core = &self.read().core;
         let set = &core.configuration.provers;
@@ -509,8 +521,8 @@ impl LedgerState {
         }
     }
 
-    /// All attestations that cover a batch, with their numbers, including those of provers that are no longer
-    /// configured.
+    /// Returns the number and content of every attestation that covers `batch`, including attestations from removed
+    /// provers.
     ///
     /// # Errors
     /// The batch was pruned, or the store fails.
@@ -535,7 +547,8 @@ impl LedgerState {
                 let recent = overlay.attestations.range(from.clone()..vec![BY_BATCH_PREFIX]);
                 found.extend(recent.take(limit).map(|(key, value)| (key.clone(), value.clone())));
             }
-            // stored attestations have lower numbers than those that are only in memory
+            // Also read a page from disk, because flushed attestations precede the attestations that are only in
+            // memory.
             let stored = view
                 .store
                 .load(ReadKey::Derived("attestation page", from.clone()), move |kv| stored_page(kv, from, limit))?;
@@ -554,7 +567,7 @@ impl LedgerState {
     }
 }
 
-/// Reads stored attestations until they fill a page.
+/// Reads attestations from the store, starting at the key `from`, until `limit` or `PAGE_BYTES_MAX` is reached.
 fn stored_page(kv: &dyn storage::KvStore, mut from: Vec<u8>, limit: usize) -> Result<Vec<(Bytes, Bytes)>, StateFault> {
     let (mut rows, mut bytes) = (Vec::new(), 0);
     while rows.len() < limit && bytes < PAGE_BYTES_MAX {
@@ -567,7 +580,7 @@ fn stored_page(kv: &dyn storage::KvStore, mut from: Vec<u8>, limit: usize) -> Re
     Ok(rows)
 }
 
-/// The last batch that the attestation of a row covers.
+/// Returns the last batch covered by an attestation, given either its own row or its batch index row.
 fn last_batch_of(key: &[u8], value: &[u8]) -> Result<u64, StateFault> {
     let in_value = || Some(Attestation::try_from_slice(value).ok()?.findings.statement.last_batch);
     read_batch_key(key)

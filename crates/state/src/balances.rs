@@ -1,7 +1,7 @@
-//! Sums a holder's outputs as of one head.
+//! Computes a holder's balances at a single ledger head by summing the holder's unspent outputs.
 //!
-//! A holder can have millions of outputs, and commits wait while the state is read. So the outputs are read in pages, and each
-//! batch that was applied between two pages corrects the pages before it.
+//! The outputs are read in pages, because a holder can have millions of outputs and reading the state blocks commits.
+//! At the end, the sums are corrected for the batches that were applied during the scan.
 
 use ledger::books::{AssetBalance, AssetBalances, add_to_balance};
 use ledger::view::LiveOutput;
@@ -16,7 +16,8 @@ pub struct BalanceScan {
     prefix: Vec<u8>,
     now: LogTime,
     sums: AssetBalances,
-    /// For each page except the last, the batch at which it was read and its last key.
+    /// The pages of outputs scanned so far, excluding the final page. Each entry is the batch number at which the page
+    /// was read, and the page's last key.
     pages: Vec<(u64, OwnerKey)>,
 }
 

@@ -1,4 +1,5 @@
-//! Applies a certified bundle: admits it, computes its effects, and installs them in memory.
+//! Applies a certified bundle: checks its validator certificates, computes its effects, and writes them to the
+//! in-memory state.
 
 use bytes::Bytes;
 use injected_bugs::{InjectedBug, is_injected};
@@ -16,12 +17,12 @@ use ledger::{BundleDigest, Head, LogTime};
 
 use super::{AppliedEntry, BatchRecord, CoreRow, EntryResult, LedgerState, MemoryState, StateFault};
 
-/// Everything that a bundle changes.
+/// The effects of applying a bundle: transaction outcomes, changes to outputs, and changes to signing policies.
 #[derive(Debug)]
 pub(super) struct BundleEffects {
     batch: BatchEffects,
     policies: PolicyEffects,
-    /// For each policy change, whether its party had a pending recovery before the batch.
+    /// For each signing policy change in the batch, whether the party had a pending key recovery before the batch.
     had_pending_recovery: Vec<bool>,
 }
 
@@ -52,7 +53,8 @@ impl LedgerState {
         let admitted = match self.admit(&self.configuration(), &certified, &verified) {
             Ok(admitted) => admitted,
             Err(fault) => {
-                // the gateway identifies its bundle by the digest of the unpacked bytes
+                // Unpack the refused bundle, because the gateway identifies a bundle by the digest of its unpacked
+                // bytes.
                 let bundle = bundle::unpack(&certified.bundle, &self.limits).ok();
                 let bundle = Some(BundleDigest::of(bundle.as_deref().unwrap_or(&certified.bundle)));
                 let head = self.write_position(position);

@@ -1,5 +1,5 @@
-//! Keys and values of the ledger's tables. This is part of the disk format. Integers in keys are big-endian, so that
-//! rows are sorted by them.
+//! Encodes the keys and values of the ledger's tables. These encodings are part of the disk format. Integers in keys
+//! are big-endian, so that rows sort in numeric order.
 
 use std::cmp::Ordering;
 
@@ -7,13 +7,13 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use ledger::view::{LiveOutput, Place};
 use ledger::{AssetType, Contract, Origin, OutputId, Party, RecordedOutcome, Sequence, TermsId, TransactionId};
 
-/// Longest prefix of an [`OwnerKey`]: holder, issuer, symbol, kind.
+/// The length of an [`OwnerKey`] without its output id: the holder, issuer, symbol and contract kind.
 const PREFIX_BYTES: usize = 32 + 32 + 16 + 1;
 pub(super) type OwnerPrefix = [u8; PREFIX_BYTES];
 const OWNER_KEY_BYTES: usize = PREFIX_BYTES + 32;
 const _: () = assert!(ledger::asset::SYMBOL_BYTES_MAX == 16, "keys on disk have 16 bytes for the symbol");
 
-/// Key of `Owners`: holder, asset, kind of contract, output.
+/// A key of the `Owners` table, which indexes unspent outputs by holder, asset, contract kind and output id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct OwnerKey([u8; OWNER_KEY_BYTES]);
 
@@ -32,7 +32,7 @@ impl PartialOrd for OwnerKey {
     }
 }
 
-/// Kinds of contract in [`OwnerKey`].
+/// The contract kind byte in an [`OwnerKey`] for a position with a positive quantity.
 const KIND_POSITION: u8 = 0;
 const KIND_GRANT: u8 = 1;
 const KIND_ALLOCATION: u8 = 2;
@@ -130,9 +130,10 @@ pub(super) fn read_unspent(id: OutputId, value: &[u8]) -> Option<LiveOutput> {
     Some(LiveOutput { id, origin: row.origin, place: position, contract: row.contract })
 }
 
-/// A key of the `Spent` table: the log positions of a transaction that created outputs and of a transaction that
-/// consumed some of them. Outputs are grouped by 256, so finding an output's spender reads at most 256 rows, however
-/// many spenders the creator has.
+/// A key of the `Spent` table, which records the transaction that spent each output.
+///
+/// The key has three parts: the creating transaction's log position, the output index divided by 256, and the spending
+/// transaction's log position. Finding an output's spender therefore reads at most 256 rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct SpentKey {
     creator: Sequence,
@@ -143,8 +144,8 @@ pub(super) struct SpentKey {
 const SPENT_PREFIX_BYTES: usize = 8 + 1;
 
 impl SpentKey {
-    /// Creates the key under which `spender` is recorded as having consumed output `index` of `creator`. Outputs in the
-    /// same group of 256 share the key.
+    /// Creates the `Spent` table key for output `index`. `creator` and `spender` are the log positions of the
+    /// transactions that created and spent the output. Each block of 256 consecutive indexes shares one key.
     pub(super) const fn new(creator: Sequence, index: u16, spender: Sequence) -> Self {
         let [group, _] = index.to_be_bytes();
         Self { creator, group, spender }
@@ -156,7 +157,8 @@ impl SpentKey {
         Self::new(creator, 0, Sequence::new(0))
     }
 
-    /// The common prefix of all keys of this group.
+    /// Returns the key without the spender. All rows for the same creating transaction and group of 256 outputs share
+    /// this prefix.
     pub(super) fn prefix(&self) -> [u8; SPENT_PREFIX_BYTES] {
         let mut bytes = [self.group; SPENT_PREFIX_BYTES];
         let (creator, _group) = bytes.split_at_mut(8);
@@ -197,7 +199,7 @@ impl SpentOutputRef {
     }
 }
 
-/// Value of `Spent`: the spending transaction, and the outputs that it consumed.
+/// Appends a value of the `Spent` table: the spending transaction's id, followed by the outputs that it consumed.
 pub(super) fn append_spent(
     value: &mut Vec<u8>,
     spender: &TransactionId,
@@ -214,8 +216,8 @@ pub(super) fn read_spent(value: &[u8], output: SpentOutputRef) -> Option<(Transa
     left_over.is_empty().then(|| (TransactionId::from_bytes(*spender), outputs.contains(&output.encode())))
 }
 
-/// Key of `Transactions` for the transaction that settled these terms. Ids of terms and of transactions never
-/// coincide.
+/// Returns the key under which the `Transactions` table records the settlement of `terms`. The key is the terms id,
+/// which never collides with a transaction id.
 pub(super) const fn settlement_key(terms: &TermsId) -> TransactionId {
     TransactionId::from_bytes(*terms.as_bytes())
 }
@@ -243,7 +245,7 @@ pub(super) fn read_outcome(value: &[u8]) -> Option<RecordedOutcome> {
     RecordedOutcome::try_from_slice(outcome).ok()
 }
 
-/// Key of `Heads`: the log size after the batch, and the number of the batch.
+/// Encodes a key of the `Heads` table: the log size after a batch, followed by the batch number.
 pub(super) fn head_key(size: Sequence, batch: u64) -> [u8; 16] {
     encode_pair(size.get(), batch)
 }
@@ -265,8 +267,10 @@ fn read_location(bytes: &[u8]) -> Option<(Sequence, u64)> {
     Some((Sequence::new(u64::from_be_bytes(*sequence)), u64::from_be_bytes(batch.try_into().ok()?)))
 }
 
-/// Returns the key in the `Transactions` table for the last refund of these terms. The key is longer than an id, so no
-/// transaction can refer to it, and replicas whose binary does not write such rows compute the same outcomes.
+/// Returns the key under which the `Transactions` table records the last refund of `terms`.
+///
+/// The key is longer than a transaction id, so no transaction can look it up. Refund rows therefore cannot affect
+/// outcomes, which matters because older replicas do not write them.
 pub(super) fn refund_key(terms: &TermsId) -> Vec<u8> {
     [terms.as_bytes().as_slice(), b"r"].concat()
 }

@@ -1,7 +1,7 @@
 //! Tracks which batches are proved and archived, from protocol 12 on.
 //!
 //! Invariants:
-//! 1. A batch becomes proved when the number of keys required at that time have proved it, and then stays proved.
+//! 1. A batch becomes proved once the currently required number of provers have proved it, and then stays proved.
 //! 2. Every batch up to the attested batch is proved or acknowledged.
 //! 3. While pruning waits for the archive, no batch or attestation is pruned before the archive has confirmed it.
 
@@ -19,25 +19,29 @@ use ledger::protocol::Protocol;
 use super::attestations::batch_reached_by_quorum;
 use super::{AppliedEntry, CoreRow, EntryResult, LedgerState};
 
-/// The limit of separate ranges that one key may prove, so that a stolen key cannot inflate the state.
+/// The maximum number of disjoint batch ranges that one prover may prove, so that a stolen prover key cannot inflate
+/// the state.
 pub(super) const KEY_RANGES_MAX: usize = 256;
 /// The prefix of a log entry that holds an [`ArchiveConfirmation`]: the protocol version, a zero log time, and a unique
 /// tag.
 const ENTRY_PREFIX: [u8; 10] = [Protocol::COVERAGE.number(), 0, 0, 0, 0, 0, 0, 0, 0, 6];
 
-/// The progress of the provers and the archive.
+/// The stored record of which batches have been proved and archived.
 #[derive(Debug, Clone, Default, BorshSerialize, BorshDeserialize)]
 pub(super) struct CoverageRow {
-    /// The batches that each prover key proved before its first verdict that was not a proof.
+    /// The batches that each prover has proved. Proofs that follow a prover's first refuted or inconclusive verdict are
+    /// excluded.
     proved_by: BTreeMap<Party, BatchSet>,
     pub(super) proved: BatchSet,
     pub(super) archived_batch: u64,
-    /// Attestations with higher numbers are retained even if their batches are pruned.
+    /// The sequence number of the newest attestation that may be pruned. Later attestations are retained even if their
+    /// batches are pruned.
     pub(super) released_attestations: u64,
 }
 
-/// The archive and gap settings introduced by protocol 12. Unlike [`CoverageRow`], they can be derived from the batches
-/// alone.
+/// The pruning settings that protocol version 12 adds: whether batches must be archived before they are pruned, and
+/// which unproved batches the operator has acknowledged. Unlike [`CoverageRow`], these settings can be derived from the
+/// batches alone.
 #[derive(Debug, Clone, Default, BorshSerialize, BorshDeserialize)]
 pub(super) struct CoverageSettings {
     pub(super) waits_for_archive: bool,
@@ -48,16 +52,16 @@ pub(super) struct CoverageSettings {
 /// idempotent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ArchiveConfirmation {
-    /// The first of the consecutive batches that the archive has.
+    /// The first batch of the contiguous range that the archive has stored.
     pub first_batch: u64,
-    /// The last of the consecutive batches that the archive has.
+    /// The last batch of the contiguous range that the archive has stored.
     pub last_batch: u64,
-    /// The number of the last attestation that the archive has.
+    /// The number of the last attestation that the archive has stored.
     pub last_attestation: u64,
 }
 
 impl ArchiveConfirmation {
-    /// The bytes of the log entry.
+    /// Encodes the confirmation as a log entry.
     pub fn encode(&self) -> Bytes {
         let mut bytes = ENTRY_PREFIX.to_vec();
         append_canonical_bytes(&mut bytes, self);
@@ -82,8 +86,9 @@ impl CoverageRow {
 }
 
 impl CoreRow {
-    /// Starts tracking when protocol 12 is activated. Each key has proved one range until then, so earlier gaps become visible
-    /// even if their batches are pruned.
+    /// Starts tracking which batches are proved and archived, when protocol version 12 is activated. The record is
+    /// initialised with the range that each prover has proved so far, so earlier unproved batches are detected even if
+    /// they have been pruned.
     pub(super) fn activate_coverage(&mut self) {
         if self.coverage.is_some() || self.configuration.protocol < Protocol::COVERAGE {
             return;
@@ -94,14 +99,16 @@ impl CoreRow {
             Some(CoverageRow { proved_by, released_attestations: self.proofs.count, ..CoverageRow::default() });
     }
 
-    /// Brings the derived values up to date after an attestation or a change of the settings.
+    /// Recomputes which batches are proved and which attestations may be pruned, after an attestation or a settings
+    /// change.
     pub(super) fn update_coverage(&mut self) {
         let waits_for_archive = self.awaited_archive_batch().is_some();
         let Some(coverage) = &mut self.coverage else { return };
         let provers = &self.configuration.provers;
         let mut quorum = BatchSet::quorum(coverage.proved_by.values(), provers.required.into());
         if provers.required > 1 {
-            // A removed key and its replacement must not stand in for a second prover that has not reached the batch.
+            // Count only batches that enough currently configured provers have reached. Otherwise, a prover's removed
+            // key and its replacement could count as two provers.
             let ends = provers.keys.iter().filter_map(|key| coverage.proved_by.get(key)?.last());
             quorum = quorum.intersection(&(1..=batch_reached_by_quorum(provers.required, ends).unwrap_or(0)).into());
         }
@@ -117,13 +124,14 @@ impl CoreRow {
         self.coverage.as_ref().map_or(from, |coverage| coverage.proved.union(acknowledged).first_missing(from))
     }
 
-    /// The last proved batch before the first one that still needs proofs. `None` before protocol 12.
+    /// Returns the last proved batch before the first batch that still needs a proof. Returns `None` before protocol
+    /// version 12.
     pub(super) fn covered_batch(&self) -> Option<u64> {
         let proved = &self.coverage.as_ref()?.proved;
         Some(proved.difference(&(self.first_batch_needing_proof(1)..=u64::MAX).into()).last().unwrap_or(0))
     }
 
-    /// The last batch that the archive has confirmed, if pruning waits for it.
+    /// Returns the last batch that the archive has confirmed, or `None` if pruning does not wait for the archive.
     pub(super) fn awaited_archive_batch(&self) -> Option<u64> {
         let waits = self.coverage_settings.waits_for_archive && !is_injected(InjectedBug::UnarchivedPruned);
         self.coverage.as_ref().filter(|_| waits).map(|coverage| coverage.archived_batch)
@@ -147,13 +155,14 @@ impl CoreRow {
 }
 
 impl LedgerState {
-    /// Which batches are proved and archived.
+    /// Returns a report of the proved batches, the proof gaps and the archive's progress.
     pub fn coverage(&self) -> Coverage {
         let core = &self.read().core;
         let CoverageRow { proved_by, proved, .. } = core.coverage.clone().unwrap_or_default();
         let (is_tracked, earliest_evidence_batch) = (core.coverage.is_some(), core.evidence_boundary().batch);
         let acknowledged = core.coverage_settings.acknowledged_gaps.difference(&proved);
-        // on a ledger without provers, pruning unproved batches is normal and leaves no gap
+        // Count pruned, unproved batches as a proof gap only if proofs are expected. A ledger without provers routinely
+        // prunes unproved batches.
         let last_pruned = (is_tracked && core.expects_proofs()).then(|| earliest_evidence_batch - 1);
         let passed = BatchSet::from(1..=proved.last().max(last_pruned).unwrap_or(0));
         Coverage {
@@ -175,13 +184,14 @@ impl LedgerState {
         core.first_unarchived_retained().map_or(0, |first| core.history.beginning().batch.saturating_sub(first))
     }
 
-    /// The oldest retained batch that is waiting for the archive.
+    /// Returns the oldest retained batch that cannot be pruned until it has been archived, if any.
     pub fn oldest_unarchived(&self) -> Option<u64> {
         let core = &self.read().core;
         core.first_unarchived_retained().filter(|batch| *batch <= core.commitments.head().batch)
     }
 
-    /// Whether a confirmation would have an effect: pruning waits for the archive, and the confirmed batches leave no gap.
+    /// Returns whether `confirmation` would advance the last archived batch. It does so only if pruning waits for the
+    /// archive, and the confirmed range includes the oldest retained batch that is not yet archived.
     #[must_use]
     pub fn advances_archive(&self, confirmation: &ArchiveConfirmation) -> bool {
         self.read().core.advances_archive(confirmation)

@@ -1,9 +1,12 @@
 //! Retains batches as evidence for provers after they have been pruned from the ledger's history, from protocol 10 on.
 //!
-//! The beginning of history decides outcomes, so it must follow from the batches alone and cannot wait for attestations. Evidence
-//! (batch records, their heads and Merkle tiles, and attestations) therefore has a second replicated boundary. That boundary is where
-//! history began when the last attested batch was applied, because a prover that crashes resumes from an earlier checkpoint.
-//! If pruning waits for the archive, the last archived batch limits the boundary in the same way.
+//! The start of the retained history affects transaction outcomes, so it must depend only on the batches and cannot
+//! wait for attestations. Evidence (batch records, their heads and Merkle tiles, and attestations) therefore has its
+//! own replicated pruning boundary.
+//!
+//! Evidence is pruned only as far as history had been pruned at the last attested batch. This leaves a margin for a
+//! crashed prover, which resumes from an earlier checkpoint. If batches must be archived before pruning, the last
+//! archived batch limits the boundary in the same way.
 //!
 //! Invariants: the evidence boundary never moves back, never passes the beginning of history, and affects no outcome.
 
@@ -19,29 +22,32 @@ use super::attestations::{AdmittedAttestation, ProverProgress};
 use super::retained_references::FirstRetainedBatch;
 use super::{CoreRow, LedgerState};
 
-/// The maximum number of deferred pruning steps, which covers eight retention periods. In a longer outage, neighbouring
-/// steps are merged.
+/// The maximum number of pruning operations that can be postponed until their batches are proved or archived. This is
+/// enough for eight retention periods. In a longer outage, adjacent operations are merged.
 const DEFERRED_STEPS_MAX: usize = 256;
 
-/// The boundary before which evidence is pruned, and the state that holds that boundary back.
+/// Tracks which old batches must be retained because provers still need them. It records the first retained batch, and
+/// the unproved ranges and grace periods that delay pruning.
 #[derive(Debug, Clone, BorshSerialize, BorshDeserialize)]
 pub(super) struct EvidenceRetention {
     boundary: FirstRetainedBatch,
-    /// Deferred pruning steps, oldest first. Each pairs the batch that advanced the start of history with the new
-    /// start.
+    /// The pruning operations that are postponed until their batches are proved or archived, oldest first. Each entry
+    /// is the batch at which pruning became due, and the first batch to retain afterwards.
     deferred_steps: VecDeque<(u64, FirstRetainedBatch)>,
-    /// Ranges of batches (first and last) that are pruned only as a whole. Each ends with the batch that was newest when the range
-    /// was added, so its batches get one more retention period.
+    /// Inclusive batch ranges that are retained for one extra retention period. A range ends at the batch that was
+    /// newest when the range was added, and is pruned only as a whole.
     grace_ranges: Vec<(u64, u64)>,
-    /// The first batch that each key has attested.
+    /// The first batch that each prover has attested.
     first_batches: BTreeMap<Party, u64>,
-    /// The open gaps, by the key that reported them. Removing a key does not close its gap.
+    /// The ranges of batches that still need proofs, keyed by the prover that failed to prove each range. Removing the
+    /// prover does not remove its entry.
     gaps: BTreeMap<Party, ProofGap>,
-    /// The last batch for which a prover was configured: `u64::MAX` while there is one, and 0 if there has been none.
+    /// The last batch at which any prover was configured. It is `u64::MAX` while a prover is configured, and 0 if no
+    /// prover has ever been configured.
     last_batch_with_provers: u64,
 }
 
-/// Retained batches that a prover failed to prove, and that the required number of other keys have not proved either.
+/// A range of retained batches that one prover failed to prove, and that too few other provers have proved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 #[non_exhaustive]
 pub struct ProofGap {
@@ -51,13 +57,15 @@ pub struct ProofGap {
     pub last_batch: u64,
     /// Whether the prover reported an error, and not only inconclusive verdicts.
     pub is_refuted: bool,
-    /// Whether this is the key's first gap. Only the first gap gets a grace period, so that a faulty spare prover
-    /// cannot postpone pruning for ever.
+    /// Whether this is the first range that the prover failed to prove. Once other provers have proved the range,
+    /// pruning is delayed for auditors. Later ranges get no such delay, so that a faulty spare prover cannot postpone
+    /// pruning for ever.
     is_first: bool,
 }
 
 impl EvidenceRetention {
-    /// Returns whether the evidence boundary, the deferred steps and `history` are in ascending order.
+    /// Checks that the pruning boundaries are in ascending order: first the current boundary for prover data, then the
+    /// postponed boundaries, and last the start of the retained history (`history`).
     pub(super) fn is_consistent_with(&self, history: FirstRetainedBatch) -> bool {
         [self.boundary]
             .into_iter()
@@ -66,33 +74,37 @@ impl EvidenceRetention {
             .is_sorted()
     }
 
-    /// Returns the batches that each key has proved, which before protocol 12 always form a single range.
+    /// Returns the batches that each prover has proved. Before protocol 12, these always form a single range per
+    /// prover.
     pub(super) fn proved_ranges(&self, provers: &BTreeMap<Party, ProverProgress>) -> BTreeMap<Party, BatchSet> {
         let range = |(key, first): (&Party, &u64)| Some((*key, (*first..=provers.get(key)?.proved_batch).into()));
         self.first_batches.iter().filter_map(range).collect()
     }
 
-    /// Moves each gap past the batches that enough keys have proved. Proofs of removed keys count, as they do in an audit.
+    /// Shrinks each range of unproved batches by dropping its leading batches that are now in `proved`, and removes the
+    /// ranges that become empty. Proofs from removed provers are accepted, as they are in an audit.
     fn close_gaps(&mut self, proved: &BatchSet, newest_batch: u64) {
         self.gaps.retain(|_, gap| {
             gap.first_batch = proved.first_missing(gap.first_batch);
             let is_open = gap.first_batch <= gap.last_batch;
             if !is_open && gap.is_first {
-                // auditors need time to replay the disputed batch
+                // Extend retention after the proof gap closes, to give auditors time to replay the disputed batch.
                 self.grace_ranges.push((self.boundary.batch, newest_batch));
             }
             is_open
         });
     }
 
-    /// The latest deferred step that is allowed once this batch is attested and archived.
+    /// Returns how far the batches retained for provers may be pruned, given that all batches up to `reached_batch` are
+    /// proved and archived.
     fn step_allowed_by(&self, reached_batch: u64) -> Option<FirstRetainedBatch> {
         let due = self.deferred_steps.iter().rev().filter(|(batch, _)| *batch <= reached_batch);
         due.map(|(_, step)| *step)
             .find(|step| !self.grace_ranges.iter().any(|(first, last)| *first < step.batch && step.batch <= *last))
     }
 
-    /// Moves the boundary, and drops the pruned parts of the gaps, which can never be proved.
+    /// Moves the start of the batches retained for provers forward to `boundary`. Also removes the pruned batches from
+    /// the unproved ranges, because they can no longer be proved.
     fn advance_boundary(&mut self, boundary: FirstRetainedBatch) {
         assert!(boundary >= self.boundary, "pruned evidence does not come back");
         self.boundary = boundary;
@@ -106,7 +118,7 @@ impl EvidenceRetention {
 }
 
 impl CoreRow {
-    /// The first batch whose evidence is retained.
+    /// Returns the oldest batch that is still stored for provers. It may be older than the retained history.
     pub(super) fn evidence_boundary(&self) -> FirstRetainedBatch {
         self.evidence.as_ref().map_or(self.history.beginning().into(), |evidence| evidence.boundary)
     }
@@ -115,8 +127,9 @@ impl CoreRow {
         self.evidence.iter().flat_map(|evidence| &evidence.gaps).map(|(key, gap)| (*key, *gap))
     }
 
-    /// Starts to retain evidence when protocol 10 is activated. Earlier gaps are derived from the provers' progress, because reading
-    /// all attestations would stall the log. Such a gap extends to its key's last attestation.
+    /// Starts retaining old batches for provers, when protocol version 10 is activated. Existing unproved ranges are
+    /// estimated from each prover's progress, because reading all attestations would stall the log. Each such range
+    /// extends to the prover's last attested batch.
     pub(super) fn activate_evidence_retention(&mut self) {
         if self.evidence.is_some() || self.configuration.protocol < Protocol::PRUNING_WAITS {
             return;
@@ -138,18 +151,20 @@ impl CoreRow {
         });
     }
 
-    /// Records that this batch has moved the beginning of history.
+    /// Records that the start of the retained history advanced at `batch`. The older batches are deleted later, once
+    /// neither the provers nor the archive need them.
     pub(super) fn defer_pruning(&mut self, batch: u64) {
         let Some(EvidenceRetention { deferred_steps, .. }) = &mut self.evidence else { return };
         if deferred_steps.len() >= DEFERRED_STEPS_MAX {
-            // leaving out a step only retains evidence for longer
+            // Drop every second pruning step to bound the queue. This is safe, because skipping a step only retains
+            // evidence for longer.
             *deferred_steps = deferred_steps.iter().copied().step_by(2).collect();
         }
         deferred_steps.push_back((batch, self.history.beginning().into()));
         self.release_evidence();
     }
 
-    /// Records an admitted attestation, and releases the evidence that is no longer needed.
+    /// Records an accepted attestation, and allows pruning of the batches that provers no longer need.
     pub(super) fn record_attestation(&mut self, admitted: &AdmittedAttestation) {
         let AdmittedAttestation { prover, first_batch, last_batch, is_proof, .. } = *admitted;
         if let Some(coverage) =
@@ -161,7 +176,8 @@ impl CoreRow {
             let before = self.proofs.provers.get(&prover);
             evidence.first_batches.entry(prover).or_insert(first_batch);
             if before.is_none() && first_batch >= evidence.boundary.batch {
-                // a new prover may get through its whole backlog before it writes a checkpoint
+                // Extend the retention of a new prover's backlog, because the prover may attest all of those batches
+                // before it writes its first checkpoint.
                 evidence.grace_ranges.push((first_batch, self.commitments.head().batch));
             }
             if !is_proof && last_batch >= evidence.boundary.batch {
@@ -177,7 +193,8 @@ impl CoreRow {
         self.release_evidence();
     }
 
-    /// Moves the evidence boundary as far as the attestations, the archive and the settings allow.
+    /// Prunes the old batches that are retained for provers, as far as the attestations, the archive and the settings
+    /// allow.
     pub(super) fn release_evidence(&mut self) {
         self.update_coverage();
         let provers = &self.configuration.provers;
@@ -190,7 +207,8 @@ impl CoreRow {
                 }
             };
             evidence.close_gaps(&proved, newest_batch);
-            // a configuration change is activated before its batch is added
+            // Use `newest_batch + 1`, because a configuration change that removes the last prover takes effect before
+            // its own batch is added.
             let if_removed = evidence.last_batch_with_provers.min(newest_batch + 1);
             evidence.last_batch_with_provers = if provers.keys.is_empty() { if_removed } else { u64::MAX };
         }
@@ -208,14 +226,15 @@ impl CoreRow {
     }
 
     fn waits_for_provers(&self) -> bool {
-        // an operator who removes the last key has one retention period to add its replacement
+        // Continue to wait for one retention period after the last prover is removed, so that the operator has time to
+        // add a replacement.
         let had_provers =
             self.evidence.as_ref().is_some_and(|it| it.last_batch_with_provers >= self.history.beginning().batch);
         (had_provers || self.expects_proofs()) && !self.prunes_unattested && !is_injected(InjectedBug::UnattestedPruned)
     }
 
-    /// Returns whether the ledger has provers or an open proof gap. An open gap counts even without provers, because
-    /// the operator may be replacing the only key.
+    /// Returns whether batches are expected to be proved: either a prover is configured, or some batches that a prover
+    /// failed to prove still need proofs. The second case covers an operator who is replacing the only prover key.
     pub(super) fn expects_proofs(&self) -> bool {
         !self.configuration.provers.keys.is_empty() || self.proof_gaps().next().is_some()
     }

@@ -1,8 +1,8 @@
 //! Exports the state as chunks of rows, which are byte for byte the same on every honest replica.
 //!
-//! A chunk is the Borsh encoding of a table's name and of a run of its rows, in key order. A part's hash covers the
-//! lengths and hashes of its chunks. This format must stay stable: governors sign the hash of [`StatePart::Ledger`],
-//! and nodes compare the hashes of all parts.
+//! A chunk is the Borsh encoding of a table's name and of consecutive rows, in key order. The state is divided into
+//! sections ([`StatePart`]), and each section's hash covers the lengths and hashes of its chunks. This format must stay
+//! stable: governors sign the hash of [`StatePart::Ledger`], and nodes compare the hashes of all sections.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -19,14 +19,16 @@ use storage::{DetachedTables, Table};
 use super::retained_references::{FIRST_RETAINED_BATCH_KEY, RetainedReferences};
 use super::{CoreRow, Proofs, StateFault, StatePart, assets, codec, parts, prune, tables};
 
-/// A chunk ends with the row that brings its keys and values to this many bytes. Part of the format.
+/// The target size of an exported chunk: rows are added until their keys and values reach this size. The value is part
+/// of the export format and must not change.
 const CHUNK_BYTES: usize = 2 << 20;
-/// A chunk is cached if building it required scanning more than this many bytes, so that serving any chunk is quick.
+/// The maximum number of bytes to scan when serving an exported chunk. A chunk that needs a longer scan is cached, so
+/// that every chunk can be served quickly.
 const SCANNED_BYTES_MAX: usize = 16 * CHUNK_BYTES;
 
-/// The hash of each part.
+/// The hash of each section of the exported state, such as the ledger data or the cluster membership.
 pub type StateHashes = BTreeMap<StatePart, Hash>;
-/// The chunks of one part, in order.
+/// The lengths and hashes of the chunks in one section of the exported state, in order.
 pub type ChunkList = Vec<ChunkEntry>;
 
 /// The length and hash that identify a chunk of exported state.
@@ -46,7 +48,7 @@ impl ChunkEntry {
     }
 }
 
-/// The hash of a part with these chunks.
+/// Computes the hash of one section of the exported state from the lengths and hashes of its chunks.
 #[must_use]
 pub fn part_hash(part: StatePart, chunks: &[ChunkEntry]) -> Hash {
     Hash::from_bytes(tagged_hash(b"seriatim state 1", &[&canonical_bytes(&(part, chunks))]))
@@ -79,7 +81,7 @@ struct ChunkStart {
 struct ExportProgress {
     /// Whether the rows have been rewritten into the canonical form that is identical on every replica.
     is_normalized: bool,
-    /// A stack with the start of the next chunk in each table that remains to be hashed.
+    /// A stack of the tables that remain to be hashed, each with the key at which its next chunk starts.
     pending: Vec<ChunkStart>,
     hashed_chunks: Vec<(ChunkStart, ChunkEntry)>,
 }
@@ -98,7 +100,8 @@ impl StateExport {
     ) -> Result<Self, StateFault> {
         let core = tables::read_core_from(&|key| parts::get(&*tables, Table::Meta, key), identity)?;
         let starts = StatePart::ALL.into_iter().flat_map(|part| part.tables().iter().map(move |table| (part, *table)));
-        // even an empty table has a chunk, which must not change the hashes of earlier protocol versions
+        // Export the tables of old batches for provers only if the protocol version retains such batches. Even an empty
+        // table produces a chunk, which would change the state hashes of earlier protocol versions.
         let evidence =
             core.evidence.iter().flat_map(|_| prune::EVIDENCE_TABLES).map(|table| (StatePart::Proofs, table));
         let pending = starts.chain(evidence).rev().map(|(part, table)| {
@@ -110,7 +113,8 @@ impl StateExport {
         Ok(Self { tables, core, limits, progress, chunks: OnceLock::new() })
     }
 
-    /// Returns the caller's opaque position of the last log entry included in the export.
+    /// Returns the position of the last log entry included in the export, as the opaque bytes that were supplied when
+    /// the entry was applied.
     pub fn position(&self) -> Option<Bytes> {
         self.core.position.clone().map(Bytes::from)
     }
@@ -143,7 +147,7 @@ impl StateExport {
         Ok(entry.length)
     }
 
-    /// Returns the hash of every part, or `None` until [`Self::advance`] has finished hashing.
+    /// Returns the hash of every section of the exported state, or `None` until [`Self::advance`] has finished hashing.
     pub fn hashes(&self) -> Option<StateHashes> {
         StatePart::ALL.into_iter().map(|part| Some((part, part_hash(part, &self.chunks(part)?)))).collect()
     }
@@ -164,8 +168,11 @@ impl StateExport {
         cached.map_or_else(|| Ok(self.scan(start)?.bytes.into()), Ok).map(Some)
     }
 
-    /// Writes the next retained references that had not yet been extracted from pruned batches. When none remain, moves
-    /// the log position and prover progress out of the core row, and returns true.
+    /// Performs one step of rewriting the rows into a canonical form that is identical on every replica. Returns
+    /// whether the rewrite is complete.
+    ///
+    /// Each step copies the payment references of some pruned batches into their own rows. The last step also moves the
+    /// log position and the provers' progress into separate rows.
     fn normalize(&self) -> Result<bool, StateFault> {
         let get = |table, key: &[u8]| parts::get(&*self.tables, table, key);
         let claimed_at = |terms: &TermsId| {
@@ -233,7 +240,8 @@ impl StateExport {
 
     fn is_exported(&self, table: Table, key: &[u8], value: &[u8]) -> Result<bool, StateFault> {
         match assets::description_prefix_of(key).filter(|_| table == Table::Meta) {
-            // export only an asset's first description, because whether later ones have rows depends on flush timing
+            // Export only an asset's first description, because the presence of later descriptions depends on when the
+            // replica flushed.
             Some(asset) => Ok(self.tables.scan(table, asset, &[], 1)?.first().is_some_and(|(first, _)| first == key)),
             None => parts::is_retained(&self.core, table, key, value),
         }

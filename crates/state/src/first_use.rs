@@ -7,9 +7,9 @@
 //! | `uses-reflected` | the batch that these rows reflect, and the size of the log after it |
 //! | `uses-gap` | the log positions that were pruned before they were indexed, if any |
 //!
-//! These rows are derived and decide no outcome, so they are written under every protocol version. If they lag behind
-//! the state, an older release wrote the state, and they are completed from the retained history. For a pruned range,
-//! only the outputs that were still unspent at its end are known.
+//! The index is derived data and affects no outcome, so it is written under every protocol version. The index lags
+//! behind the state only if an older release wrote the state, and is then brought up to date from the retained history.
+//! For a pruned range, only the outputs that were still unspent at the end of the range are known.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -60,7 +60,7 @@ impl FirstUses {
     }
 }
 
-/// Rows to be written, by their keys.
+/// The rows to write to the first-use index: the log position of each asset's first use, by row key.
 #[derive(Debug)]
 pub(super) struct FirstUseRows(BTreeMap<Vec<u8>, Sequence>);
 
@@ -78,7 +78,7 @@ fn key(asset: &AssetType) -> Vec<u8> {
     [FIRST_USE_PREFIX, asset.issuer.as_bytes(), asset.symbol.padded()].concat()
 }
 
-/// Returns whether a key of the `Meta` table belongs to the first-use index.
+/// Returns whether a key of the `Meta` table belongs to the index that records when each asset was first used.
 pub(super) fn is_index_key(key: &[u8]) -> bool {
     key.starts_with(FIRST_USE_PREFIX) || key == INDEXED_HEAD_KEY || key == GAP_KEY
 }
@@ -91,13 +91,14 @@ fn read<T: BorshDeserialize>(store: StoreReader<'_>, key: &[u8]) -> Result<Optio
     store.get(Table::Meta, key)?.as_deref().map(decode).transpose()
 }
 
-/// Returns the range of log positions that were pruned before they were indexed, in which first uses may be missing.
+/// Returns the range of log positions that were pruned before they could be indexed. The first use of an asset in this
+/// range may be missing from the index.
 pub(super) fn unindexed_range(store: StoreReader<'_>) -> Result<Option<Range<Sequence>>, StateFault> {
     Ok(read::<(Sequence, Sequence)>(store, GAP_KEY)?.map(|(start, end)| start..end))
 }
 
-/// Brings the first-use index up to date with the batches that it does not reflect yet. `core` must be the core row
-/// stored in `kv`.
+/// Updates the index of when each asset was first used, by scanning the batches that it does not cover yet. `core` must
+/// be the ledger metadata that is stored in `kv`.
 pub(super) fn catch_up(kv: &dyn KvStore, core: &CoreRow, limits: &Limits) -> Result<(), StateFault> {
     let (head, beginning) = (core.commitments.head(), core.history.beginning());
     let (indexed_batch, size): (u64, Sequence) = read(StoreReader::direct(kv), INDEXED_HEAD_KEY)?.unwrap_or_default();

@@ -1,5 +1,5 @@
-//! Flushes the overlay's net changes to disk in one atomic write, paced so that other work gets CPU time. Snapshots are
-//! taken between flushes.
+//! Flushes the overlay (the recent changes held in memory) to disk in one atomic write, paced so that other work gets
+//! CPU time. Snapshots are taken between flushes.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
@@ -17,30 +17,31 @@ use super::{
     proposals, prune, tables,
 };
 
-/// A background flush is paced to finish when the new overlay has reached this percentage of the flush threshold.
+/// The pacing target of a background flush. The flush aims to finish before new in-memory changes reach this percentage
+/// of the size that triggers the next flush.
 const TARGET_FILL_PERCENT: usize = 50;
-/// The maximum number of pauses after each part of a background flush. Each pause lasts as long as the part took to
-/// write.
+/// The maximum number of pauses that a background flush makes after writing each chunk of rows. Each pause lasts as
+/// long as the chunk took to write, up to [`PAUSE_DURATION_MAX`].
 const PAUSES_MAX: u32 = 8;
 /// The longest single pause of a background flush, so that the flush soon notices a waiting caller.
 const PAUSE_DURATION_MAX: Duration = Duration::from_millis(50);
 
 impl LedgerState {
-    /// Fill level of the overlay, in percent of the size at which a flush is due.
+    /// Returns the size of the unflushed changes as a percentage of the threshold that triggers a flush.
     pub fn fill_percent(&self) -> usize {
         let entries = self.read().current.entries;
         self.memory_percent().max(percent(entries, self.flush_size.entries))
     }
 
-    /// Returns the overlay's fill level in percent of its row and byte limits. Unlike [`Self::fill_percent`], this
-    /// ignores the number of log entries.
+    /// Returns the size of the unflushed changes as a percentage of their row or byte limit, whichever percentage is
+    /// higher. Unlike [`Self::fill_percent`], this ignores the number of log entries.
     pub fn memory_percent(&self) -> usize {
         let memory = self.read();
         let FlushSize { rows, bytes, .. } = self.flush_size;
         percent(memory.current.rows(), rows).max(percent(memory.current.bytes(), bytes))
     }
 
-    /// The size of the overlay, and the duration of flushes.
+    /// Returns metrics on the size of the unflushed in-memory changes and on the duration of flushes.
     pub fn overlay_metrics(&self) -> OverlayMetrics {
         let memory_percent = self.memory_percent();
         let memory = self.read();
@@ -48,19 +49,20 @@ impl LedgerState {
         OverlayMetrics { rows, bytes, memory_percent, flush_times: self.flush_times.distribution() }
     }
 
-    /// Writes the overlay's net changes and the position that they reflect, atomically and durably. Applying and
-    /// reading continue in the meantime.
+    /// Writes the net in-memory changes and their log position to disk, atomically and durably. Entries can still be
+    /// applied and queries served during the flush.
     pub fn flush(&self) -> Result<(), StateFault> {
         self.flush_locked(self.lock_flushing_urgently(), false, &|| {})
     }
 
-    /// Ends all pauses of background flushes, now and later. Called at shutdown, which has to wait for a running
-    /// flush.
+    /// Makes the running flush and all later flushes run without pauses. Called at shutdown, which has to wait for a
+    /// running flush.
     pub fn stop_pacing(&self) {
         self.flush_waiters.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Locks `flushing`. A background flush that holds it stops pausing, and so releases it soon.
+    /// Acquires the flush lock. If a background flush holds the lock, that flush stops pausing so that it finishes
+    /// sooner.
     pub(super) fn lock_flushing_urgently(&self) -> MutexGuard<'_, ()> {
         self.flush_waiters.fetch_add(1, Ordering::Relaxed);
         let flushing = self.flushing.lock();
@@ -68,14 +70,15 @@ impl LedgerState {
         flushing
     }
 
-    /// Flushes in the background, pausing between parts so as to use only the CPU time needed to keep up with new
-    /// changes. Use [`Self::flush`] if a caller is waiting.
+    /// Flushes the in-memory changes at a throttled rate, using only the CPU time needed to keep up with new changes.
+    /// Use [`Self::flush`] instead if a caller is waiting.
     pub fn flush_paced(&self) -> Result<(), StateFault> {
         self.flush_locked(self.flushing.lock(), true, &|| {})
     }
 
-    /// Flushes like [`Self::flush_paced`] for a caller that is waiting for free memory. A running flush stops pausing,
-    /// and `on_room_available` is called as soon as a new overlay is started, before the full overlay is written.
+    /// Runs a throttled flush for a caller that is waiting for free memory. A flush that is already running first
+    /// completes at full speed. `on_room_available` is called as soon as new changes can be accepted, before the old
+    /// changes are written.
     pub fn flush_for_room(&self, on_room_available: &dyn Fn()) -> Result<(), StateFault> {
         self.flush_locked(self.lock_flushing_urgently(), true, on_room_available)
     }
@@ -94,20 +97,20 @@ impl LedgerState {
         Ok(())
     }
 
-    /// Writes the changes frozen at a snapshot point and exports the store, or writes the current changes if none are
-    /// frozen. Returns whether frozen changes were written.
+    /// Writes the oldest unflushed changes to disk. If changes were frozen for a state export, writes only those,
+    /// creates the export and returns `true`. Otherwise writes the current changes and returns `false`.
     fn flush_oldest(&self, paced: bool, on_room_available: &dyn Fn()) -> Result<bool, StateFault> {
         if let Some(fault) = self.read().flushed.as_ref().and_then(|flushed| flushed.read_fault.clone()) {
             return Err(fault.into());
         }
         if self.read().flushed.as_ref().is_some_and(|flushed| !flushed.is_stored) {
-            // the last flush failed, and its changes exist only in memory, so they stay there; the store returns the
-            // cause
+            // The previous flush failed, so its changes exist only in memory and must not be replaced. `sync` returns
+            // the error that caused the failure.
             return Ok(self.kv.sync().map(|()| false)?);
         }
         let started_at = Instant::now();
-        // deletions come first, because their reads may fail and be retried; once the overlay is taken below, it has
-        // to be written
+        // Find the rows to delete first, while a failed read can still be retried. Once the in-memory changes are taken
+        // below, they must be written.
         let retention = self.read().core_of_next_flush().attestation_retention();
         let deletions = prune::Deletions::find(&*self.kv, retention)?;
         let retained_references = RetainedReferences::find(self)?;
@@ -133,9 +136,10 @@ impl LedgerState {
             overlay.batches.keys().copied().eq(batches),
             "a flush writes exactly the batches between the durable head and its own"
         );
-        // postpone the retained references, because they were computed from a state newer than the frozen changes
+        // If this flush writes older changes that were set aside for a state export, postpone the references extracted
+        // from pruned batches. They were computed from a newer state than the export's.
         let retained_references = if is_frozen { retained_references.postponed() } else { retained_references };
-        // drop the previous overlay outside the lock, because it is large
+        // Drop the previously flushed changes outside the lock, because freeing them is slow.
         drop(previous);
         let indexes = proposals::ProposalChanges::from_overlay(&*self.kv, &overlay, &self.limits)
             .and_then(|proposals| Ok((proposals, overlay.first_uses.new_rows(&*self.kv)?)));
@@ -194,7 +198,8 @@ impl LedgerState {
         Ok(is_frozen)
     }
 
-    /// Pauses while the flush is ahead of the new changes and nobody waits for it.
+    /// Sleeps while the flush is progressing faster than new changes accumulate, unless a caller is waiting for the
+    /// flush.
     pub(super) fn pause(&self, part: &WrittenPart, written_percent: usize) {
         for _ in 0..PAUSES_MAX {
             let is_ahead = written_percent > percent(self.memory_percent(), TARGET_FILL_PERCENT);
@@ -218,8 +223,8 @@ impl LedgerState {
             let durable = self.durable.lock();
             (durable.position.clone().unwrap_or_default(), durable.head)
         };
-        // release the lock once the checkpoint exists: hashing its files is slow, and a blocked flush would stall the
-        // log
+        // Release the flush lock as soon as the checkpoint exists. Hashing its files is slow, and a blocked flush would
+        // stall the log.
         Ok((Stage::Snapshot.measure(|| self.kv.checkpoint(label, Box::new(move || drop(flush_guard))))?, head))
     }
 }

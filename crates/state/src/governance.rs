@@ -39,13 +39,13 @@ pub(super) struct Governance {
 /// The origin of a configuration change that is being applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ChangeSource {
-    /// This cluster's log.
+    /// The change comes from this cluster's Raft log.
     Log,
-    /// A replayed batch record, which may come from any incarnation of the cluster.
+    /// The change comes from a replayed batch record, which may have been written before the cluster was restored.
     Record,
 }
 
-/// A change that takes effect.
+/// A validated configuration change, with the settings that result from it.
 #[derive(Debug)]
 pub(super) struct AcceptedChange {
     /// The configuration after the change.
@@ -71,7 +71,7 @@ impl CoreRow {
         self.registry.as_ref().map(|registry| *registry.incarnation.as_bytes()).unwrap_or_default()
     }
 
-    /// Whether the ledger was restored, and its governors have not approved that.
+    /// Returns whether the ledger was restored from a backup and its governors have not yet approved the restore.
     pub(super) fn awaits_governors(&self) -> bool {
         self.governance.as_ref().is_some_and(|governance| governance.settings.incarnation != self.incarnation())
             && !is_injected(InjectedBug::RestoreUnapproved)
@@ -145,9 +145,11 @@ impl CoreRow {
                 (coverage.waits_for_archive, coverage.acknowledged_gaps) =
                     (after.waits_for_archive, after.acknowledged_gaps);
             }
-            // a voter that the governors have admitted registers its node key
+            // On a governed ledger, the only unsigned change allowed is the key registration of a voter that the
+            // governors have approved.
             (DecodedChange::Plain(_), Some(governance), ConfigurationChange::RegisterNode { node, key }) => {
-                // governors approve a restore at the restored head, so the head must not advance before their approval
+                // Refuse the change while a restore awaits approval. The governors sign the restored head, so the head
+                // must not advance until they have approved it.
                 let is_early = source == ChangeSource::Log && self.awaits_governors();
                 if is_early
                     || governance.settings.voters.get(node) != Some(key)
@@ -220,7 +222,8 @@ impl CoreRow {
 }
 
 impl LedgerState {
-    /// The active settings. `voters` count only on a ledger without governors.
+    /// Returns the active settings and the governance state. `voters` lists the Raft voters, and is used only on a
+    /// ledger without governors.
     #[must_use]
     pub fn governance(&self, voters: impl IntoIterator<Item = u64>) -> GovernanceStatus {
         self.read().core.governance_status(voters)
@@ -236,7 +239,8 @@ impl LedgerState {
         self.read().core.is_private
     }
 
-    /// Whether the ledger was restored, and applies no transaction until its governors have approved that.
+    /// Returns whether the ledger is waiting for its governors to approve a restore. No transaction is applied until
+    /// they do.
     pub fn awaits_governors(&self) -> bool {
         self.read().core.awaits_governors()
     }

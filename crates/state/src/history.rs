@@ -23,9 +23,10 @@ use super::{BatchRecord, LedgerState, StateFault};
 pub struct HoldingsPage {
     /// The unspent outputs in this page.
     pub outputs: Vec<LiveOutput>,
-    /// The head that the page reflects.
+    /// The ledger head at which these holdings were read.
     pub head: Head,
-    /// Start of the next page, if there is one. Opaque. It stays valid while outputs are created and consumed.
+    /// An opaque cursor for the next page, or `None` on the last page. The cursor stays valid even if outputs are
+    /// created or consumed between requests.
     pub next: Option<HoldingsCursor>,
 }
 
@@ -34,7 +35,7 @@ pub struct HoldingsPage {
 pub struct HoldingsCursor(pub(super) OwnerKey);
 
 impl HoldingsCursor {
-    /// The encoding used on the wire.
+    /// Returns the cursor's wire encoding.
     pub const fn as_bytes(&self) -> &[u8] {
         self.0.as_bytes()
     }
@@ -58,7 +59,8 @@ impl LedgerState {
         })
     }
 
-    /// Like [`Self::batch`], but includes the batches that are retained only for provers.
+    /// Returns the batch with this number. Unlike [`Self::batch`], this also finds older batches that are retained only
+    /// as evidence for provers.
     ///
     /// # Errors
     /// The batch was pruned, or the store fails.
@@ -66,8 +68,8 @@ impl LedgerState {
         self.query(|view| view.check_evidence_retained(number).and_then(|()| view.unpruned_batch(number)))
     }
 
-    /// Returns the record that [`Self::evidence`] would, in its stored encoding ([`BatchRecord::encode`]). A record on
-    /// disk is returned without being decoded.
+    /// Returns a batch's record in its stored encoding ([`BatchRecord::encode`]), even if the batch is retained only
+    /// for provers. A record on disk is returned without being decoded.
     ///
     /// # Errors
     /// The batch was pruned, or the store fails.
@@ -75,7 +77,7 @@ impl LedgerState {
         let recent = self.query(|view| view.check_evidence_retained(number).map(|()| view.recent_batch(number)))?;
         match recent {
             Some(record) => Ok(Some(record.encode().into())),
-            // check again, because the batch may have been pruned since the first query
+            // Check again that the batch is retained, because it may have been pruned since the first query.
             None => self.query(|view| view.check_evidence_retained(number).and_then(|()| view.batch_bytes(number))),
         }
     }
@@ -93,7 +95,7 @@ impl LedgerState {
     /// The batch of a sequenced transaction, and its position among that batch's records.
     pub fn transaction(&self, id: &TransactionId) -> Result<Option<(Arc<BatchRecord>, usize)>, StateFault> {
         let found = self.locate(id)?;
-        // the table also indexes terms ids, so confirm that `id` is a transaction id
+        // Confirm that `id` is a transaction id, because the `Transactions` table also indexes the ids of terms.
         Ok(found
             .filter(|(batch, position)| batch.records.get(*position).is_some_and(|record| record.transaction == *id)))
     }
@@ -104,7 +106,8 @@ impl LedgerState {
         let Some((batch, position)) = self.locate(&codec::settlement_key(terms))? else { return Ok(None) };
         let received = self.decode_transaction(&batch, position)?;
         let settled_by = received.id();
-        // the table also indexes transaction ids and note ids, which must not be mistaken for terms
+        // Check that the id belongs to settlement terms. The `Transactions` table also indexes transactions and their
+        // notes (references and asset descriptions) by id.
         let is_note = received.transaction().body.notes.iter().any(|note| note.id().index_key() == *terms);
         if settled_by == codec::settlement_key(terms) || is_note {
             return Ok(None);
@@ -154,13 +157,15 @@ impl LedgerState {
     /// Returns the changes to the unspent set made by a batch whose record is already loaded.
     pub fn update_from_record(&self, batch: &BatchRecord) -> Result<BatchUpdate, StateFault> {
         let mut update = batch.update(&self.limits)?;
-        // a refund transaction does not contain the terms, so look them up where the allocation was created
+        // Look up the terms of each refunded allocation in the transaction that created it, because a refund
+        // transaction does not contain the terms.
         let unnamed = update.consumed.iter().map(|(output, _)| *output);
         let unnamed = unnamed.filter(|output| !update.revealed.contains_key(&output.id));
         let named =
             find_allocation_terms(unnamed, |position| self.query(|view| view.batch_at(position)), &self.limits)?;
         update.revealed.extend(named.into_iter().map(|(output, terms)| (output.id, terms.parties())));
-        // needed only on a private ledger; on other ledgers a reader requests all unattributed refunds instead
+        // On a private ledger, also look up the parties of allocations whose batch was pruned, so that those parties
+        // see the refund. Other ledgers skip this, because their readers can request all refunds with unknown parties.
         if self.is_private() {
             for (output, _) in &update.consumed {
                 if !update.revealed.contains_key(&output.id)
@@ -173,8 +178,8 @@ impl LedgerState {
         Ok(update)
     }
 
-    /// Up to `limit` open proposals that name a party, after the one with terms `after`. A proposal is open while
-    /// allocations are locked to it, even if it has expired.
+    /// Returns up to `limit` open proposals that involve `party`, starting after the terms id `after`. A proposal is
+    /// open while allocations are locked to it, even if it has expired.
     pub fn proposals(&self, party: &Party, after: Option<&TermsId>, limit: usize) -> Result<OpenProposals, StateFault> {
         self.query(|view| view.open_proposals(party, after, limit, &self.limits))
     }
@@ -217,8 +222,8 @@ impl LedgerState {
         })
     }
 
-    /// The receipt of a sequenced transaction against a signed head. `None` if the transaction is not sequenced, or
-    /// the head is older than it.
+    /// Returns a receipt that proves the transaction's outcome against the signed `head`. Returns `None` if the
+    /// transaction is not sequenced, or was sequenced after that head.
     pub fn receipt(&self, id: &TransactionId, head: &SignedHead) -> Result<Option<Receipt>, StateFault> {
         let Some((batch, position)) = self.transaction(id)? else { return Ok(None) };
         let Some(record) = batch.records.get(position) else { return Ok(None) };
@@ -250,8 +255,8 @@ impl LedgerState {
         })
     }
 
-    /// The roots of complete subtrees of the Merkle log, or `None` for those that are pruned or not complete yet. Only the lowest
-    /// level of tiles is ever pruned.
+    /// Returns the root hash of each requested subtree of the Merkle log, or `None` if the subtree is pruned or
+    /// incomplete. Only the lowest level of Merkle tiles is ever pruned.
     pub fn subtrees(&self, subtrees: &[Subtree]) -> Result<Vec<Option<ledger::Hash>>, StateFault> {
         self.query(|view| {
             let log = view.memory.core.commitments.log();

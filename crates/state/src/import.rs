@@ -22,12 +22,13 @@ pub struct StateImport {
     evidence: Mutex<ImportedEvidence>,
 }
 
-/// How far the evidence in [`StatePart::Proofs`] reaches. Governors do not sign that part, so it must not add to the history.
+/// The highest row keys among the old batches imported for provers ([`StatePart::Proofs`]). The governors do not sign
+/// these rows, so the import uses the keys to check that every row is older than the retained history.
 #[derive(Debug, Default)]
 struct ImportedEvidence {
     last_keys: BTreeMap<Table, Vec<u8>>,
-    /// The highest batch number among the imported heads. Heads are sorted by log size, so their last key does not
-    /// bound their batch numbers.
+    /// The highest batch number among the imported ledger heads. It is tracked separately because heads are sorted by
+    /// log size, so the highest key need not have the highest batch number.
     last_head_batch: u64,
 }
 
@@ -111,7 +112,7 @@ impl LedgerState {
             return Err(StateFault::ImportRefused("its evidence for provers does not fit its history"));
         }
         match policies::load(&|prefix, from, limit| import.tables.scan(Table::Meta, prefix, from, limit), &core) {
-            // report a refused import instead of corruption, because this node's own tables are intact
+            // Report a refused import instead of corruption, because this node's own tables are intact.
             Err(StateFault::PoliciesCorrupt(_)) => {
                 return Err(StateFault::ImportRefused("its signing policies are corrupt"));
             }

@@ -20,7 +20,7 @@ use super::{AppliedEntry, LedgerState, MemoryState};
 /// about 200 µs.
 const INLINE_BUNDLE_BYTES_MAX: usize = 24 * 1024;
 
-/// The effects of an entry that may not be committed yet.
+/// The effects of a log entry, computed in advance while the entry may still be uncommitted.
 #[derive(Debug)]
 pub(super) struct PrecomputedEntry {
     entry: Bytes,

@@ -1,9 +1,9 @@
-//! One Bloom filter over all ids in the table `Transactions`, so that a new reference, new terms or a new transaction costs one
-//! probe in memory, however many files the table has.
+//! A Bloom filter over all ids in the `Transactions` table. Checking that a reference, a set of terms or a transaction
+//! is new then takes one in-memory probe, however many files the table has.
 //!
-//! Ids are hashes. Their first bits choose a shard, and each shard is built from its own range of the table. Flushes do that, a few
-//! shards at a time: if the [`journal`] could not supply a shard at startup, and whenever a shard has become too full, which also
-//! drops the ids that were pruned.
+//! Ids are hashes. Their leading bits select a shard, and each shard is built from its own key range of the table. Each
+//! flush builds a few shards that are either too full or could not be loaded from the [`journal`] at startup.
+//! Rebuilding a shard also drops its pruned ids.
 //!
 //! Invariant: a built shard contains every stored id in its range, and an unbuilt shard reports "maybe" for every id.
 //! The filter therefore never changes a query result, and may differ between replicas.
@@ -26,23 +26,22 @@ type Id = [u8; 32];
 
 const SHARD_BITS: u32 = 10;
 const SHARDS: u16 = 1 << SHARD_BITS;
-/// A shard is built with 32 bits per id, and rebuilt when it holds four times as many ids. In between, its false
-/// positive rate rises from 0.1% to 3%.
+/// The number of ids per 64-bit word in a newly built Bloom filter shard. The shard is rebuilt when it holds four times
+/// as many ids, by which time its false positive rate has risen from 0.1% to 3%.
 const IDS_PER_WORD: usize = 2;
 const GROWTH_FACTOR: usize = 4;
-/// The minimum capacity of the first shard, in ids. The minimums of the other shards are staggered up to
-/// [`GROWTH_FACTOR`] times this value, because all shards fill at the same rate and would otherwise need rebuilding at
-/// the same time.
+/// The minimum capacity of the first Bloom filter shard, in ids. Later shards have larger minimums, up to
+/// [`GROWTH_FACTOR`] times this value, so that the shards do not all fill up and need rebuilding at once.
 const SHARD_IDS_MIN: usize = 64;
-/// The bits of an id that select a word within its shard.
+/// The number of bits of an id that select a 64-bit word within its Bloom filter shard.
 const WORD_BITS: u32 = 24;
-/// The memory limit of the filter, unless one is configured.
+/// The default memory limit of the Bloom filter of stored ids, in bytes.
 pub const FILTER_BYTES_DEFAULT: usize = 256 << 20;
-/// The base number of rows that a flush may read to build shards. The flush may also read two rows for each row that it
-/// wrote.
+/// The number of rows that each flush may read to build Bloom filter shards. In addition, the flush may read two rows
+/// for each row that it wrote.
 const ROWS_PER_FLUSH: usize = 1 << 16;
-/// Missing shards are built this many times faster than full shards are rebuilt, because each lookup in a missing shard
-/// has to search all table files.
+/// The factor by which missing Bloom filter shards are built faster than overfull shards are rebuilt. Missing shards
+/// are more urgent, because each lookup in them has to search all table files.
 const MISSING_SHARD_SPEEDUP: usize = 4;
 /// Number of rows read per store scan.
 const ROWS_PER_SCAN: usize = 4_096;
@@ -57,7 +56,7 @@ struct Shard {
     words: Vec<AtomicU64>,
     /// Number of ids that may still be added before the shard is rebuilt.
     spare_capacity: AtomicUsize,
-    /// Whether the journal has this shard.
+    /// Whether this shard has been saved to the filter's on-disk journal.
     is_saved: AtomicBool,
 }
 
@@ -71,7 +70,8 @@ impl KeyFilter {
         Ok(Self { shards: shards.into_iter().map(RwLock::new).collect(), journal: Mutex::new(journal) })
     }
 
-    /// False only if the store has no row with this id.
+    /// Returns whether the store may have a row with this id. False positives are possible, but false negatives are
+    /// not.
     pub(super) fn may_contain(&self, id: &Id) -> bool {
         let id = Fingerprint::from_id(id);
         self.shard(id.shard()).as_ref().is_none_or(|shard| {
@@ -80,7 +80,8 @@ impl KeyFilter {
         })
     }
 
-    /// Adds ids before their rows are written. Pass the result to [`Self::save`].
+    /// Adds ids to the filter, which must happen before their rows are written. Returns the ids' fingerprints, to be
+    /// passed to [`Self::save`].
     pub(super) fn add<'a>(&self, ids: impl Iterator<Item = &'a Id>) -> Vec<Fingerprint> {
         let added: Vec<_> = ids.map(Fingerprint::from_id).collect();
         for id in &added {
@@ -89,7 +90,7 @@ impl KeyFilter {
         added
     }
 
-    /// Records a flush in the journal, once its rows are durable.
+    /// Appends the ids that a flush added to the filter's on-disk journal. Call this once the flushed rows are durable.
     pub(super) fn save(&self, kv: &dyn KvStore, added: Vec<Fingerprint>) {
         self.journal.lock().append(kv, self, added);
     }
@@ -139,7 +140,8 @@ impl Shard {
         let ids_min = SHARD_IDS_MIN + (GROWTH_FACTOR - 1) * SHARD_IDS_MIN * usize::from(number) / usize::from(SHARDS);
         let capacity = ids.len().max(ids_min);
         let words = capacity.div_ceil(IDS_PER_WORD).min(words_max);
-        // at the memory limit, a rebuild only drops pruned ids, so it waits until the ids have doubled
+        // Let the number of ids at least double before the next rebuild. A shard at the memory limit cannot grow, so
+        // rebuilding it only drops pruned ids.
         let spare_capacity = (GROWTH_FACTOR * IDS_PER_WORD * words).max(2 * ids.len());
         let shard = Self {
             words: (0..words).map(|_| AtomicU64::new(0)).collect(),
@@ -165,8 +167,9 @@ impl Shard {
     }
 }
 
-/// The first 64 bits of an id: 10 select the shard, 24 the word, and 30 the bits in it. A deliberate collision only makes the filter
-/// say "maybe". Changing this layout requires a new journal version.
+/// The first 64 bits of an id, used as its Bloom filter hash: 10 bits select the shard, 24 the word, and 30 the bits
+/// within the word. A deliberate collision only causes a false positive. Changing this layout requires a new journal
+/// version.
 #[derive(Clone, Copy, BorshSerialize, BorshDeserialize)]
 pub(super) struct Fingerprint(u64);
 
@@ -186,7 +189,7 @@ fn stored_ids(kv: &dyn KvStore, number: u16) -> Result<(Vec<Fingerprint>, usize)
     let first = number << (u16::BITS - SHARD_BITS);
     let mut ids = Vec::new();
     let ([prefix, _], [_, last]) = (first.to_be_bytes(), (first | u16::MAX >> SHARD_BITS).to_be_bytes());
-    // start with a small page, because most shards are small and a page may extend into the following shards
+    // Start with a small page, because most shards are small and a large page would read rows of the following shards.
     let (mut from, mut page, mut read) = (first.to_be_bytes().to_vec(), 16, 0);
     loop {
         let rows = kv.scan(Table::Transactions, &[prefix], &from, page)?;

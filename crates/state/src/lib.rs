@@ -103,21 +103,22 @@ use snapshot_point::FrozenChanges;
 pub use snapshot_point::SNAPSHOT_POINT_ENTRY;
 use verified::VerifiedCertificates;
 
-/// Size at which a flush is due: whichever of these limits is reached first.
+/// The limits on unflushed changes. Reaching any one of them triggers a flush.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FlushSize {
-    /// The number of rows that have changed.
+    /// The number of changed rows that triggers a flush.
     pub rows: usize,
-    /// Bytes of batches, which stay in memory for readers of recent history.
+    /// The total size of unflushed batches that triggers a flush, in bytes. These batches stay in memory for readers of
+    /// recent history.
     pub bytes: usize,
-    /// Log entries, which a restarted replica has to apply again.
+    /// The number of unflushed log entries that triggers a flush. A restarted replica has to apply these entries again.
     pub entries: usize,
 }
 
 impl Default for FlushSize {
-    /// Large enough that short-lived outputs are gone before they would be written, at about 100 MiB of memory. Small
-    /// enough that a restart applies the remaining entries in about a second. A quarter, twice and four times this
-    /// size each raised the 95th percentile of latency.
+    /// Returns thresholds that use about 100 MiB of memory. They are high enough that short-lived outputs are spent
+    /// before a flush, and low enough that a restart reapplies the unflushed entries in about a second. Scaling them by
+    /// 0.25, 2 or 4 raised the 95th percentile latency.
     fn default() -> Self {
         Self { rows: 200_000, bytes: 64 * 1024 * 1024, entries: 3_000 }
     }
@@ -129,7 +130,7 @@ pub enum StateFault {
     /// The store failed.
     #[error(transparent)]
     Storage(#[from] StorageFault),
-    /// A row cannot be decoded: it is corrupt, or another version wrote it.
+    /// A stored row cannot be decoded, because it is corrupt or was written by another software version.
     #[error(
         "the ledger's row {0} cannot be read. Restore this node from a snapshot, or start the version that wrote it"
     )]
@@ -161,7 +162,7 @@ pub enum StateFault {
          cluster as a new node under a new node id"
     )]
     Inconsistent {
-        /// The batch of the head.
+        /// The batch number of the head that the outputs were checked against.
         batch: u64,
         /// The number of unspent outputs found on disk.
         rows: u64,
@@ -194,7 +195,7 @@ pub enum StateFault {
     /// The snapshot belongs to another ledger.
     #[error("the snapshot belongs to another ledger")]
     OtherLedger,
-    /// Rows that another node has sent cannot become this node's state.
+    /// The state received from another node is invalid, and cannot replace this node's state.
     #[error("the received state was refused: {0}")]
     ImportRefused(&'static str),
     /// An internal signal that a query must be retried after a disk read outside the state lock. No public method
@@ -235,14 +236,14 @@ pub struct AppliedEntry {
 pub enum EntryResult {
     /// A bundle was applied. `batch` is `None` if none of its transactions was sequenced.
     Applied {
-        /// One result per member of the bundle.
+        /// The result of each transaction in the bundle.
         results: Vec<MemberResult>,
         /// The resulting batch.
         batch: Option<Arc<BatchRecord>>,
-        /// The members that the signing policies do not admit.
+        /// The reason for each transaction that a signing policy refused, by the transaction's index in the bundle.
         refusals: BTreeMap<usize, PolicyRefusal>,
     },
-    /// A bundle was not admitted and had no effect.
+    /// The bundle failed the admission checks, such as the check of its validator certificates, and had no effect.
     NotAdmitted(AdmissionFault),
     /// A configuration change was processed.
     Configured {
@@ -251,10 +252,10 @@ pub enum EntryResult {
     },
     /// An attestation was either stored, possibly raising an alarm, or refused.
     Attested(Result<Option<Alarm>, AttestationRefusal>),
-    /// The registry was updated.
+    /// The entry updated the registry, which records the cluster's unique id and the state of its members' disks.
     RegistryUpdated,
-    /// The entry was empty, [`SNAPSHOT_POINT_ENTRY`], a [`HoldUpdate`], an [`ArchiveConfirmation`], or a bundle
-    /// sequenced while a restore awaits the governors' approval.
+    /// The entry has no result to report. This applies to an empty entry, a [`SNAPSHOT_POINT_ENTRY`], a [`HoldUpdate`],
+    /// an [`ArchiveConfirmation`], and a bundle sequenced while a restore awaits the governors' approval.
     Nothing,
 }
 
@@ -265,9 +266,10 @@ pub struct LedgerState {
     identity: LedgerIdentity,
     limits: Limits,
     memory: RwLock<MemoryState>,
-    /// Locked while an entry's effects are computed. Writers wait here, because a writer that waits for `memory` blocks new readers.
+    /// The lock that is held while an entry's effects are computed. Writers acquire it before `memory`, because a
+    /// writer waiting on `memory` itself would block new readers.
     compute_lock: Mutex<()>,
-    /// Locked while a flush writes, so that only one runs at a time.
+    /// The lock that ensures that only one flush runs at a time.
     flushing: Mutex<()>,
     /// Number of callers waiting for the flush lock. While there are any, flushes do not pause.
     flush_waiters: AtomicUsize,
@@ -282,14 +284,14 @@ pub struct LedgerState {
     exports: Mutex<VecDeque<Arc<StateExport>>>,
 }
 
-/// The size of the overlay, and the duration of flushes.
+/// Metrics on the size of the overlay (the unflushed changes in memory) and on the duration of flushes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OverlayMetrics {
     /// Approximate number of rows changed since the last flush began.
     pub rows: usize,
     /// Total size of the batches applied since the last flush began.
     pub bytes: usize,
-    /// Fill level of the overlay's memory, in percent of the size at which a flush is due.
+    /// The memory used by unflushed changes, as a percentage of the threshold that triggers a flush.
     pub memory_percent: usize,
     /// Duration of each flush, including the sync.
     pub flush_times: Distribution,
@@ -314,8 +316,8 @@ struct MemoryState {
     core: CoreRow,
     /// Changes since the last flush began.
     current: Overlay,
-    /// Changes frozen at a snapshot point, which precede `current`. The next flush writes only these changes and then
-    /// exports the state.
+    /// Unflushed changes that were set aside for a state export. They are older than the changes in `current`. The next
+    /// flush writes only these changes and then exports the state.
     frozen: Option<FrozenChanges>,
     /// Changes that the last flush wrote, or is writing. They stay in memory until the next flush begins: the newest
     /// rows are read most often, and would otherwise be read from disk.
@@ -323,12 +325,13 @@ struct MemoryState {
     /// A Bloom filter of the ids in the store's `Transactions` table.
     stored_ids: Arc<KeyFilter>,
     policy_index: PolicyIndex,
-    /// A token, compared by pointer, that is replaced whenever an overlay leaves memory.
+    /// A version token for the in-memory layers of changes, used to detect stale cached reads. It is compared by
+    /// pointer, and replaced whenever a layer is dropped from memory.
     generation: Arc<()>,
 }
 
 impl MemoryState {
-    /// Builds the in-memory state for a store whose core row is `core`, with no unflushed changes.
+    /// Builds the in-memory state, with no unflushed changes, from a store and its ledger metadata `core`.
     fn load(kv: &dyn KvStore, core: CoreRow) -> Result<Self, StateFault> {
         let stored_ids = Arc::new(KeyFilter::open(kv)?);
         Ok(Self {
@@ -342,7 +345,7 @@ impl MemoryState {
         })
     }
 
-    /// Records that one more log entry is part of the state.
+    /// Records the log position of a newly applied entry, and increments the number of unflushed entries.
     fn advance_position(&mut self, position: &Bytes) {
         self.core.position = Some(position.to_vec());
         self.current.entries += 1;
@@ -367,13 +370,15 @@ struct CoreRow {
     unspent_count: u64,
     history: KeptHistory,
     proofs: Proofs,
-    /// The caller's opaque marker of its log position.
+    /// The Raft log position of the last applied entry, as opaque bytes supplied by the caller.
     position: Option<Vec<u8>>,
-    /// The cluster registry. Stored in a separate row, so that older binaries can still decode the core row and report
-    /// which protocol version they are missing.
+    /// The cluster's unique id (its incarnation) and the records of its members' disks. They are stored in a separate
+    /// row, so that older binaries can still decode the main metadata row and report the protocol version that they
+    /// need.
     #[borsh(skip)]
     registry: Option<Registry>,
-    /// The reference retention state, from protocol 7 on. Stored in a separate row.
+    /// Tracks how long payment and trade references are retained. Present from protocol version 7, and stored in a
+    /// separate row.
     #[borsh(skip)]
     references: Option<ReferenceMemory>,
     /// The settings signed by the governors, if the ledger has any. Stored in a separate row.
@@ -382,31 +387,35 @@ struct CoreRow {
     /// The last restore of a governed ledger. Stored in a separate row.
     #[borsh(skip)]
     restored: Option<RestorePoint>,
-    /// Whether the ledger is private. Stored in a separate row once true.
+    /// Whether the ledger is private, so that each party can read only its own data. A separate row is stored if it is.
     #[borsh(skip)]
     is_private: bool,
-    /// The retention state of evidence for provers, from protocol 10 on. Stored in a separate row.
+    /// Tracks the old batches that are retained because provers still need them. Present from protocol version 10, and
+    /// stored in a separate row.
     #[borsh(skip)]
     evidence: Option<EvidenceRetention>,
-    /// Whether pruning ignores the provers. Stored in a separate row from protocol 10 on.
+    /// Whether batches may be pruned before the provers have attested them. Stored in a separate row from protocol 10
+    /// on.
     #[borsh(skip)]
     prunes_unattested: bool,
     /// The summary of all signing policies, from protocol 11 on. Stored in a separate row.
     #[borsh(skip)]
     policies: Option<PolicySummary>,
-    /// The restore hold, if the ledger has ever had one. Stored in a separate row.
+    /// The restrictions on parties after a restore from a backup, if the ledger has ever had any. Stored in a separate
+    /// row.
     #[borsh(skip)]
     hold: Option<Arc<RestoreHold>>,
     /// Which batches are proved and archived, from protocol 12 on. Stored in a separate row.
     #[borsh(skip)]
     coverage: Option<CoverageRow>,
-    /// The archive and gap settings. Stored in a separate row from protocol 12 on.
+    /// The settings that determine whether batches must be archived before pruning, and which unproved batches the
+    /// operator has acknowledged. Stored in a separate row from protocol version 12.
     #[borsh(skip)]
     coverage_settings: CoverageSettings,
 }
 
 impl CoreRow {
-    /// Returns the core row of an empty ledger.
+    /// Returns the metadata of an empty ledger.
     fn genesis(identity: &LedgerIdentity) -> Self {
         let commitments = Commitments::genesis(identity.cluster, identity.group);
         Self {
@@ -438,8 +447,8 @@ impl CoreRow {
         }
     }
 
-    /// Appends the encoded core row to `row`. The encoding ends with the protocol version byte, except under the first
-    /// version.
+    /// Appends the encoded ledger metadata to `row`. From protocol 2 on, the encoding ends with the protocol version
+    /// byte.
     fn encode_into(&self, row: &mut Vec<u8>) {
         let start = row.len();
         append_canonical_bytes(row, self);
@@ -483,7 +492,8 @@ impl CoreRow {
         }
     }
 
-    /// Returns the point in history from which references are retained.
+    /// Returns the point in the log from which payment and trade references are retained. Earlier references are
+    /// pruned.
     fn references_retained_from(&self) -> Mark {
         self.references.as_ref().map_or(self.history.beginning(), ReferenceMemory::beginning)
     }
@@ -522,19 +532,20 @@ impl LedgerState {
         })
     }
 
-    /// Sets the size at which a flush is due.
+    /// Sets the thresholds that trigger a flush.
     #[must_use]
     pub fn with_flush_size(self, flush_size: FlushSize) -> Self {
         Self { flush_size, ..self }
     }
 
-    /// Limits the memory of the history filter.
+    /// Sets the memory limit of the Bloom filter of stored ids, in bytes.
     #[must_use]
     pub fn with_filter_bytes(self, filter_bytes_max: usize) -> Self {
         Self { filter_bytes_max, ..self }
     }
 
-    /// Returns the memory used by the history filter, in bytes, and the percentage of the filter that is built.
+    /// Returns the memory used by the Bloom filter of stored ids, in bytes, and the percentage of the filter that is
+    /// built.
     pub fn filter_size(&self) -> (usize, usize) {
         let filter = Arc::clone(&self.read().stored_ids);
         filter.size()
@@ -554,7 +565,7 @@ impl LedgerState {
         self.protocol_newest
     }
 
-    /// The newest head.
+    /// Returns the ledger head after the last applied batch.
     pub fn head(&self) -> Head {
         *self.read().core.commitments.head()
     }
@@ -569,12 +580,12 @@ impl LedgerState {
         self.read().core.configuration.protocol
     }
 
-    /// The cluster and the group of this ledger.
+    /// Returns the cluster id and the Raft group number that identify this ledger.
     pub const fn identity(&self) -> LedgerIdentity {
         self.identity
     }
 
-    /// The active limits.
+    /// Returns the limits that this ledger enforces on transactions and bundles.
     pub const fn limits(&self) -> &Limits {
         &self.limits
     }
@@ -600,7 +611,7 @@ impl LedgerState {
         self.durable.lock().position.clone()
     }
 
-    /// Bytes on disk, including snapshots.
+    /// Returns the disk space used by the state and its snapshots, in bytes.
     ///
     /// # Errors
     /// The directory cannot be read.
@@ -608,7 +619,8 @@ impl LedgerState {
         Ok(self.kv.bytes_on_disk()?)
     }
 
-    /// Applies the entry at `index` and moves to `position`. `entry` is `None` for an entry without content.
+    /// Applies the log entry at `index`, and records `position` as the last applied log position. `entry` is `None` for
+    /// an empty entry.
     ///
     /// # Errors
     /// The state cannot be read, or the entry cannot be decoded. The replica has to stop.
@@ -673,8 +685,8 @@ impl LedgerState {
         position: Bytes,
     ) -> Result<AppliedEntry, StateFault> {
         let accepted = self.read().core.accept_change(change, source);
-        // check the version here, because the first byte of a signed change does not show which protocol version it
-        // activates
+        // Check that this binary supports the protocol version that the change activates. The check cannot happen
+        // during decoding, because the first byte of a signed change does not show that version.
         if let Some(active) = accepted.as_ref().map(|it| it.next.protocol).filter(|it| *it > self.protocol_newest) {
             return Err(StateFault::NewerProtocol { active, newest: self.protocol_newest });
         }
@@ -719,20 +731,22 @@ impl LedgerState {
         Ok(self.kv.begin_restore(manifest)?)
     }
 
-    /// Replaces the whole state by the received snapshot. Returns its position marker.
+    /// Replaces the whole state with the received snapshot, and returns the snapshot's opaque log position.
     ///
     /// # Errors
     /// The snapshot differs from its manifest, does not match its own head, belongs to another ledger, or the store
     /// fails.
     pub fn finish_restore(&self, mut sink: Box<dyn SnapshotSink>) -> Result<Option<Bytes>, StateFault> {
-        // prepare before taking the locks: this can take minutes, during which the node must respond to health probes
+        // Prepare the received snapshot before taking the locks. This can take minutes, and the node must still respond
+        // to health probes.
         sink.prepare()?;
         let _no_flush = self.lock_flushing_urgently();
         let mut memory = self.write();
         sink.finish()?;
         let core = tables::read_core(&*self.kv, &self.identity)?;
         core.check_protocol(self.protocol_newest)?;
-        // files that match their manifest may still hold the state of a faulty replica
+        // Verify the unspent outputs against the head, because a faulty replica can send a wrong state whose files
+        // match their manifest.
         tables::check_unspent(&*self.kv, &core)?;
         proposals::catch_up(&*self.kv, core.commitments.head().batch, &self.limits)?;
         first_use::catch_up(&*self.kv, &core, &self.limits)?;

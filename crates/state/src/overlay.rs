@@ -27,7 +27,8 @@ use super::spent::SpentOutputs;
 use super::unspent::UnspentChange;
 use super::{BatchRecord, StateFault};
 
-/// Injected bugs that let a batch consume an output twice. Detecting them is left to the simulator's checks.
+/// The deliberately injected bugs that let a batch spend an output twice. They disable this module's double-spend
+/// assertion, so that the simulator's own checks have to detect them.
 const DOUBLE_SPEND_BUGS: [InjectedBug; 3] =
     [InjectedBug::StaleInputs, InjectedBug::ConflictsUnlinked, InjectedBug::NoDeduplication];
 
@@ -41,15 +42,15 @@ pub(super) struct Overlay {
     /// An index of new allocations by terms and by party, built at the first query.
     proposal_index: OnceLock<Arc<Mutex<ProposalIndex>>>,
     pub(super) spent: SpentOutputs,
-    /// The log position and batch number of each transaction, keyed by its id and by the ids of its settled terms and
-    /// its notes.
+    /// The log position and batch number of each transaction, by transaction id. The ids of the terms that it settled
+    /// and of the notes that it carries map to the same location.
     pub(super) transactions: HashMap<TransactionId, (Sequence, u64)>,
     pub(super) refunds: BTreeMap<TermsId, Refund>,
     /// The first description of each asset in this overlay, with its log position.
     pub(super) descriptions: BTreeMap<AssetType, (Sequence, AssetDescription)>,
     pub(super) first_uses: FirstUses,
     pub(super) policies: RecentPolicies,
-    /// The governors' changes by their numbers.
+    /// The configuration changes that the governors signed, by change number.
     pub(super) signed_changes: BTreeMap<u64, SignedChange>,
     pub(super) batches: BTreeMap<u64, Arc<BatchRecord>>,
     /// The Merkle root after each batch, keyed by log size and batch number.
@@ -59,13 +60,13 @@ pub(super) struct Overlay {
     pub(super) attestations: BTreeMap<Vec<u8>, Bytes>,
     /// Number of log entries applied.
     pub(super) entries: usize,
-    /// The latest `valid_until` of all transactions before this overlay.
+    /// The latest expiry time (`valid_until`) of any transaction that was applied before this overlay was created.
     pub(super) earlier_valid_until_max: LogTime,
     bytes: usize,
 }
 
 impl Overlay {
-    /// An empty overlay that continues this history.
+    /// Creates an empty overlay for the changes that follow the batches in `history`.
     pub(super) fn new(history: &KeptHistory) -> Self {
         Self { earlier_valid_until_max: history.expired_by(), ..Self::default() }
     }
@@ -83,14 +84,15 @@ impl Overlay {
             true => OnceLock::from(Arc::default()),
             false => OnceLock::new(),
         };
-        // preallocate, because the next overlay will have about as many rows and growing a hash table rehashes it
-        // several times
+        // Preallocate the hash tables to avoid repeated rehashing. The next overlay will have about as many rows as
+        // this overlay.
         let unspent = HashMap::with_capacity(self.unspent.len());
         let transactions = HashMap::with_capacity(self.transactions.len());
         Self { owners, proposal_index, unspent, transactions, spent: self.spent.successor(), ..Self::new(history) }
     }
 
-    /// The new allocations, by terms and by party. Some may have been consumed since.
+    /// Updates and returns the index of this overlay's new allocations, by terms and by party. The index may include
+    /// allocations that have since been consumed.
     pub(super) fn proposal_index(
         &self,
         store: StoreReader<'_>,
@@ -135,7 +137,7 @@ impl Overlay {
         owners.changes_for(holder, &self.unspent)
     }
 
-    /// Emits the changed rows of the `OwnerIndex` table in key order. `unspent` must hold the entries of [`Self::unspent`]
+    /// Emits the changed rows of the `Owners` table in key order. `unspent` must hold the entries of [`Self::unspent`]
     /// sorted by output id. Each owner's outputs are then already in order, and only the owners have to be sorted.
     pub(super) fn emit_owners(unspent: &[(&OutputId, &UnspentChange)], emit: &mut dyn FnMut(&OwnerKey, bool)) {
         let mut by_owner: HashMap<OwnerPrefix, Vec<(&OutputId, bool)>> = HashMap::new();
@@ -155,7 +157,7 @@ impl Overlay {
         self.unspent.len() + self.spent.len() + self.transactions.len() + self.refunds.len()
     }
 
-    /// Bytes of batches and policy changes.
+    /// Returns the size of the overlay's batches, attestations and policy changes, in bytes.
     pub(super) const fn bytes(&self) -> usize {
         self.bytes + self.policies.bytes
     }
@@ -197,7 +199,7 @@ impl Overlay {
 
     fn consume(&mut self, older: Option<&Overlay>, output: &LiveOutput) {
         let before = self.unspent.remove(&output.id);
-        // no older layer has an output that was created in this overlay, so no change remains
+        // An output that was created in this overlay exists nowhere else, so its consumption need not be recorded.
         if matches!(before, Some(UnspentChange::Created(_))) {
             if let Some(owners) = self.owners.get_mut() {
                 owners.remove(&OwnerKey::from_output(output));

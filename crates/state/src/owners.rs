@@ -1,5 +1,6 @@
-//! Indexes an overlay's changes by holder. Keeping all changes sorted would cost as much as the rest of the overlay, so
-//! a holder's outputs are sorted only when they are queried. Outputs consumed before a query are never sorted.
+//! Indexes an overlay (a layer of recent changes in memory) by output holder. Sorting all changes eagerly would double
+//! the overlay's cost, so a holder's outputs are sorted only when they are queried. Outputs consumed before a query are
+//! never sorted.
 
 use std::collections::BTreeMap;
 use std::sync::RwLockReadGuard;
@@ -11,10 +12,11 @@ use seams::sync::RwLock;
 use super::codec::OwnerKey;
 use super::unspent::UnspentChange;
 
-/// The changed rows of one holder: true if the output is unspent, false if it is in an older layer and was consumed.
+/// The changes to one holder's outputs. The value is `true` for a new unspent output, and `false` for an older output
+/// that was consumed.
 type OwnerRows = BTreeMap<OwnerKey, bool>;
 
-/// The holders whose outputs changed.
+/// An index of the outputs that changed in an in-memory overlay, by holder.
 #[derive(Debug, Default)]
 pub(super) struct OwnerIndex(HashMap<Party, RwLock<OwnerChanges>>);
 
@@ -27,14 +29,14 @@ pub(super) struct OwnerChanges {
 }
 
 impl OwnerChanges {
-    /// All changed rows.
+    /// Returns the changes to the holder's outputs, sorted by key.
     pub(super) const fn rows(&self) -> &OwnerRows {
         &self.rows
     }
 }
 
 impl OwnerIndex {
-    /// Adds an output that was created in this overlay, or that is in an older layer and was consumed.
+    /// Records that this overlay created an output of `holder`, or consumed one of the holder's older outputs.
     pub(super) fn add(&mut self, holder: &Party, output: &OutputId) {
         self.0.entry(*holder).or_default().get_mut().unsorted.insert(*output);
     }
@@ -70,7 +72,8 @@ impl OwnerIndex {
             let unsorted = std::mem::take(&mut changed.unsorted);
             changed.rows.extend(unsorted.iter().filter_map(|output| unspent.get(output).map(UnspentChange::owner_row)));
         }
-        // no output is added while the overlay has readers
+        // Reacquire the lock for reading. The changes are still sorted, because no output is added while the overlay
+        // has readers.
         Some(read())
     }
 }

@@ -1,7 +1,8 @@
 //! Defines the logical state: the rows that all honest replicas share at a given log position, regardless of when each
 //! replica flushed and pruned.
 //!
-//! Invariant: a row is left out only if no read can see it. A row that this module does not know is part of the ledger.
+//! Invariant: a row is excluded from the logical state only if no read can see it. Rows of an unknown kind belong to
+//! [`StatePart::Ledger`].
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
@@ -11,32 +12,34 @@ use storage::{DetachedTables, StorageFault, Table};
 use super::retained_references::FirstRetainedBatch;
 use super::{CoreRow, StateFault, codec, first_use, proposals, prune, restore_hold, retained_references, tables};
 
-/// The `Meta` keys of the log position and the prover progress, two fields that an export separates from the core row.
+/// The `Meta` key under which a state export stores the log position, separately from the other ledger metadata.
 pub(super) const POSITION_KEY: &[u8] = b"position";
 pub(super) const PROOFS_KEY: &[u8] = b"proofs";
 /// The prefix of the `Meta` keys under which an export caches its own data.
 pub(super) const SCRATCH_PREFIX: &[u8] = b"scratch";
 
-/// A part of the state, with a hash of its own.
+/// A section of the exported state. Each section is hashed separately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub enum StatePart {
-    /// Everything that decides outcomes, plus the settings and the history. This part is determined by the batches
-    /// alone.
+    /// The data that determines transaction outcomes, together with the settings and the history. This section depends
+    /// only on the applied batches.
     Ledger,
-    /// The position in the log, the members, the registry, and the restore hold.
+    /// Cluster metadata: the Raft log position, the members, the registry of their disks, and the restrictions on
+    /// parties after a restore.
     Cluster,
-    /// The attestations, the provers' progress, and the evidence that is retained from before the history.
+    /// The attestations, the provers' progress, and the batches that predate the retained history but are still stored
+    /// for provers.
     Proofs,
     /// The terms of open proposals.
     Proposals,
-    /// The first use of each asset.
+    /// The index of the log position at which each asset was first used.
     FirstUses,
-    /// The last refund of terms.
+    /// The index of the most recent refund for each set of terms.
     Refunds,
 }
 
 impl StatePart {
-    /// Every part.
+    /// All sections of the exported state.
     pub const ALL: [Self; 6] =
         [Self::Ledger, Self::Cluster, Self::Proofs, Self::Proposals, Self::FirstUses, Self::Refunds];
 
@@ -66,14 +69,14 @@ impl StatePart {
         }
     }
 
-    /// Returns whether this part's rows in `table` are prover evidence that predates the retained history. Attestations
-    /// decide how much evidence is retained, so it cannot be in [`Self::Ledger`].
+    /// Returns whether this section's rows in `table` are old history that is retained only for provers. These rows
+    /// cannot belong to [`Self::Ledger`], because their retention depends on attestations.
     pub(super) fn holds_evidence_in(self, table: Table) -> bool {
         self == Self::Proofs && prune::EVIDENCE_TABLES.contains(&table)
     }
 
-    /// Returns the part that a row belongs to, or `None` if the row is one store's local bookkeeping. Does not apply to
-    /// evidence that predates the retained history.
+    /// Returns the section of the exported state that contains a row, or `None` for a row that is local to one node. Do
+    /// not use this for old rows that are retained only for provers.
     pub(super) fn for_row(table: Table, key: &[u8]) -> Option<Self> {
         Some(match table {
             Table::Meta => match key {
@@ -100,14 +103,17 @@ impl StatePart {
     }
 }
 
-/// The smallest key of a table from this boundary on.
+/// Returns the smallest key in `table` that belongs to the batch `boundary` or a later batch. The key is empty if the
+/// table is not sorted by age.
 pub(super) fn first_key(boundary: FirstRetainedBatch, table: Table) -> Vec<u8> {
     let mut first_keys = prune::first_retained_keys(boundary).into_iter();
     first_keys.find(|(candidate, _)| *candidate == table).map(|(_, key)| key).unwrap_or_default()
 }
 
-/// Returns whether a row at or after [`first_key`] is still visible to reads. The store must already hold the retained
-/// references of all pruned batches.
+/// Returns whether a row is still within its retention period.
+///
+/// The caller must skip keys that sort before [`first_retained_key`], and must first copy the payment references of all
+/// pruned batches to their own rows.
 pub(super) fn is_retained(core: &CoreRow, table: Table, key: &[u8], value: &[u8]) -> Result<bool, StateFault> {
     let (beginning, references_start) = (core.history.beginning(), core.references_retained_from());
     if table == Table::Attestations {

@@ -36,21 +36,21 @@ const POLICY_KEY_PREFIX: &[u8] = b"policy/";
 const CURRENT_STATE_REVISION: u64 = u64::MAX;
 const ROWS_PER_SCAN: usize = 1_024;
 
-/// Totals over all policies. Every replica has the same summary after the same batch.
+/// Counts and a digest that summarise all signing policies. Every replica has the same summary after the same batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 #[non_exhaustive]
 pub struct PolicySummary {
-    /// The number of parties that have a policy.
+    /// The number of parties that have a signing policy.
     pub parties: u64,
-    /// The number of committed changes.
+    /// The number of committed signing policy changes.
     pub changes: u64,
-    /// The number of parties with a pending recovery.
+    /// The number of parties that have a key recovery pending.
     pub pending_recoveries: u64,
-    /// The log position after the last change.
+    /// The log position that follows the most recent policy change.
     pub unchanged_from: Sequence,
     /// The XOR of the hashes of all records. It detects corruption and divergence, but not a deliberate collision.
     pub digest: Hash,
-    /// The recovery clock as of the last batch.
+    /// The clock that measures key recovery delays, as of the last batch.
     pub clock: RecoveryClock,
 }
 
@@ -91,7 +91,7 @@ fn decode<T: BorshDeserialize>(row: &[u8]) -> Result<T, StateFault> {
     T::try_from_slice(row).map_err(|_reason| StateFault::PoliciesCorrupt("a row cannot be decoded"))
 }
 
-/// Scans `Meta`, given a prefix, a first key and a limit.
+/// A function that scans the `Meta` table. Its arguments are a key prefix, a start key and a row limit.
 type ScanMeta<'a> = dyn Fn(&[u8], &[u8], usize) -> Result<Vec<(Bytes, Bytes)>, StorageFault> + 'a;
 
 fn visit_rows<E: From<StateFault>>(
@@ -107,7 +107,7 @@ fn visit_rows<E: From<StateFault>>(
     Ok(())
 }
 
-/// Checks all stored rows against the core's summary, and returns their index.
+/// Verifies the stored signing policy rows against the summary in `core`, and builds their in-memory index.
 pub(super) fn load(scan: &ScanMeta<'_>, core: &CoreRow) -> Result<PolicyIndex, StateFault> {
     let mut index = PolicyIndex::default();
     let Some(expected) = core.policies.filter(|_| !is_injected(InjectedBug::StoredPoliciesOverlooked)) else {
@@ -137,7 +137,7 @@ pub(super) fn load(scan: &ScanMeta<'_>, core: &CoreRow) -> Result<PolicyIndex, S
     Ok(index)
 }
 
-/// The signing policy changes in one overlay.
+/// The recent signing policy changes that are held in memory between two flushes.
 #[derive(Debug, Default)]
 pub(super) struct RecentPolicies {
     states: BTreeMap<Party, Arc<PolicyState>>,
@@ -159,7 +159,8 @@ impl RecentPolicies {
 }
 
 impl CoreRow {
-    /// Advances the recovery clock, as every batch does. The batch that activates protocol 11 starts it.
+    /// Advances the clock that measures key recovery delays. Called for every batch. The clock starts at the batch that
+    /// activates protocol 11.
     pub(super) fn advance_recovery_clock(&mut self, log_time: LogTime) {
         if self.configuration.protocol >= Protocol::POLICIES {
             let clock = RecoveryClock { elapsed_ms: 0, log_time };
@@ -170,7 +171,8 @@ impl CoreRow {
 }
 
 impl MemoryState {
-    /// Adds a committed change. `was_pending` says whether the party had a pending recovery before the batch.
+    /// Adds a committed signing policy change to the in-memory state. `was_pending` is whether the party had a key
+    /// recovery pending before the batch.
     pub(super) fn add_policy_change(&mut self, record: PolicyRecord, was_pending: bool) {
         let (party, row) = (record.signed.change.party, canonical_bytes(&record));
         let recent = &mut self.current.policies;
@@ -223,7 +225,8 @@ impl View<'_> {
         })
     }
 
-    /// The party's first record whose policy was activated at this log position or later. `newest` must be such a revision.
+    /// Finds, by binary search, the party's first policy record that was activated at log position `from` or later.
+    /// Revision `newest` is the upper bound of the search, and must meet that condition.
     fn first_activation_from(&self, party: &Party, from: Sequence, newest: u64) -> Result<PolicyRecord, StateFault> {
         let (mut low, mut high) = (1, newest);
         while low < high {
@@ -244,11 +247,13 @@ impl PolicyView for View<'_> {
     }
 }
 
-/// The state of each requested party, and the head and the clock at which they were read.
+/// The signing policy state of each requested party, with the ledger head and the key recovery clock at the time of the
+/// read.
 type PolicyStates = (Vec<Option<Arc<PolicyState>>>, Head, RecoveryClock);
 
 impl LedgerState {
-    /// The current states of these parties, from one consistent view. A party without a policy costs one lookup in memory.
+    /// Returns the current signing policy state of each party, all read at the same head. A party without a policy
+    /// costs only one in-memory lookup.
     pub fn policies(&self, parties: &[Party]) -> Result<PolicyStates, StateFault> {
         self.query(|view| {
             let states = read_all(parties.iter().map(|party| view.policy_state(party)))?;
@@ -256,7 +261,7 @@ impl LedgerState {
         })
     }
 
-    /// At most `limit` of the party's changes after this revision, oldest first.
+    /// Returns up to `limit` of the party's signing policy changes after `after_revision`, oldest first.
     pub fn policy_changes(
         &self,
         party: &Party,
@@ -269,8 +274,8 @@ impl LedgerState {
         })
     }
 
-    /// Returns the final state of the policy that was in force at log position `sequence`, and the exclusive end of the
-    /// positions at which that policy is known to apply.
+    /// Looks up the party's signing policy that was in force at log position `sequence`. Returns the last state of that
+    /// policy, and the log position (exclusive) until which it is known to apply.
     ///
     /// # Errors
     /// The position is not applied yet, or the store fails.
@@ -290,7 +295,7 @@ impl LedgerState {
         })
     }
 
-    /// Visits every record in the tables, by party and revision. It omits changes that are not flushed yet.
+    /// Calls `visit` for every policy record on disk, ordered by party and revision. Unflushed changes are omitted.
     pub fn visit_stored_policy_records<E: From<StateFault>>(
         &self,
         mut visit: impl FnMut(PolicyRecord) -> Result<(), E>,
@@ -300,12 +305,12 @@ impl LedgerState {
         })
     }
 
-    /// The totals over all policies, from memory.
+    /// Returns the summary of all signing policies, without reading the disk.
     pub fn policy_summary(&self) -> PolicySummary {
         self.read().core.policies.unwrap_or_default()
     }
 
-    /// The summary for a comparison with another replica; `None` before protocol 11.
+    /// Returns the current signing policy summary for comparison with another replica, or `None` before protocol 11.
     pub fn policy_checkpoint(&self) -> Option<PolicyCheckpoint> {
         let core = &self.read().core;
         let head = core.commitments.head();
@@ -313,7 +318,8 @@ impl LedgerState {
     }
 }
 
-/// A replica's summary after one batch. Replicas exchange it with their heads, which do not cover the policy rows.
+/// A replica's signing policy summary as of one batch. Replicas exchange it along with their heads to detect
+/// divergence, because heads do not cover signing policies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct PolicyCheckpoint {
     batch: u64,
@@ -322,8 +328,8 @@ pub struct PolicyCheckpoint {
 }
 
 impl PolicyCheckpoint {
-    /// Describes how the signing policies of two replicas differ, if they do. The replicas need not be at the same
-    /// batch, as long as each has passed the other's last change.
+    /// Describes how the signing policies of two replicas differ, if they do. The replicas may be at different batches,
+    /// provided that each has applied the log up to the other's last policy change.
     #[must_use]
     pub fn describe_divergence(&self, other: &Self) -> Option<String> {
         let (ours, theirs) = (&self.summary, &other.summary);

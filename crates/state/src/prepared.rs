@@ -35,17 +35,20 @@ pub struct PreparedBundle {
 #[derive(Debug, Default)]
 struct PrefetchedReads {
     inputs: Vec<OutputId>,
-    /// The stored position of each input that no overlay had, or `None` if the store has no such unspent output.
+    /// The log position and output index of each input that was looked up on disk, or `None` if the store has no such
+    /// unspent output.
     input_positions: HashMap<OutputId, Option<Place>>,
-    /// Terms and notes that neither the store nor an overlay had.
+    /// The ids of the bundle's settlement terms and notes (references and asset descriptions) that were still unused
+    /// when the bundle was prefetched.
     unclaimed: HashSet<TermsId>,
-    /// The in-memory state's generation at the time of the prefetch. While that is unchanged, every later change is in
-    /// an unflushed overlay, so the prefetched results remain usable.
+    /// The version of the in-memory changes at the time of the prefetch. While this version is current, every later
+    /// change is still in memory and overrides the prefetched results, so those results are safe to use.
     generation: Arc<()>,
 }
 
 impl LedgerState {
-    /// Prepares an entry, which need not be committed yet. `None` if it has no bundle that would be admitted now, or a read fails.
+    /// Verifies and decodes the bundle in a log entry, and prefetches its inputs. The entry need not be committed yet.
+    /// Returns `None` if the entry contains no bundle that would be admitted now, or if a read fails.
     #[must_use]
     pub fn prepare(&self, threads: &dyn Parallel, entry: &[u8]) -> Option<PreparedBundle> {
         let LogEntry { log_time: leader_time, payload } = LogEntry::decode(entry, self.protocol_newest).ok()?;
@@ -66,7 +69,8 @@ impl LedgerState {
             Ok((uncached, claims, ids, Arc::clone(&view.memory.stored_ids), Arc::clone(&view.memory.generation)))
         });
         let (uncached, claims, ids, filter, generation) = in_memory.ok()?;
-        // this only warms the cache, because a policy may change before the bundle is applied
+        // Read the parties' signing policies to warm the cache. The results are discarded, because a policy may change
+        // before the bundle is applied.
         self.query(|view| read_all(uncached.iter().map(|party| view.policy_state(party)))).ok()?;
         let (maybe_claimed, mut unclaimed): (Vec<_>, Vec<_>) =
             claims.into_iter().partition(|key| filter.may_contain(key.as_bytes()));
@@ -91,7 +95,7 @@ impl LedgerState {
     /// prepared.
     ///
     /// # Errors
-    /// As [`Self::apply`].
+    /// Fails for the same reasons as [`Self::apply`].
     pub fn apply_prepared(
         &self,
         threads: &dyn Parallel,
@@ -108,7 +112,8 @@ impl LedgerState {
             }
             let is_fresh =
                 Arc::ptr_eq(&prefetched.generation, &memory.generation) || is_injected(InjectedBug::StalePrefetchUsed);
-            // Warm the CPU cache: in a tight loop, the cache misses of these lookups overlap.
+            // Look up all inputs once to warm the CPU cache. In a tight loop, the CPU can serve their cache misses in
+            // parallel.
             std::hint::black_box(prefetched.inputs.iter().filter_map(|id| view.recent_output_position(id)?).max());
             let view =
                 PrefetchedView { view, prefetched: if is_fresh { prefetched } else { PrefetchedReads::default() } };

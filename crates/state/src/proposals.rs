@@ -1,4 +1,4 @@
-//! Open proposals: terms to which allocations are locked, and the parties that they name.
+//! Indexes open proposals (terms that have unspent allocations) by terms and by party.
 //!
 //! An allocation contains only the id of its terms. The full terms are in the transaction that created the allocation,
 //! which may be pruned while the allocation is still unspent. The terms are therefore also stored separately:
@@ -41,12 +41,12 @@ const TERMS_PREFIX: &[u8] = b"terms";
 const PARTY_PREFIX: &[u8] = b"party";
 const INDEXED_BATCH_KEY: &[u8] = b"proposals";
 
-/// Terms to which allocations are locked.
+/// A proposed trade that is not yet settled or refunded: its terms and the allocations that fund it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenProposal {
-    /// The terms that wait to be accepted.
+    /// The proposed settlement terms, which have not been accepted yet.
     pub terms: Terms,
-    /// The allocations locked to the terms.
+    /// The allocations that hold funds in escrow for the proposed terms.
     pub allocations: Vec<LiveOutput>,
 }
 
@@ -55,7 +55,7 @@ pub struct OpenProposal {
 pub struct OpenProposals {
     /// The proposals on this page.
     pub proposals: Vec<OpenProposal>,
-    /// The head that the page reflects.
+    /// The ledger head at which these proposals were read.
     pub head: Head,
     /// True if more proposals follow.
     pub has_more: bool,
@@ -65,7 +65,8 @@ fn key(parts: &[&[u8]]) -> Vec<u8> {
     parts.concat()
 }
 
-/// The keys of an allocation's rows: one with the terms, and one for each party.
+/// Returns the proposal index keys for an allocation: the key of the row that stores its terms, and one key for each
+/// party to the terms.
 fn allocation_keys(output: &OutputId, terms: &Terms) -> (Vec<u8>, Vec<Vec<u8>>) {
     let terms_id = terms.id();
     let party_key = |party: Party| key(&[PARTY_PREFIX, party.as_bytes(), terms_id.as_bytes(), output.as_bytes()]);
@@ -87,12 +88,13 @@ fn read_terms(row: &[u8]) -> Result<Terms, StateFault> {
 /// The changes that a flush makes to the proposal index.
 #[derive(Debug, Default)]
 pub(super) struct ProposalChanges {
-    /// Key and value in the order of writing; no value if the row is deleted.
+    /// The rows to write, in order, as (key, value). A value of `None` deletes the row.
     rows: Vec<(Vec<u8>, Option<Vec<u8>>)>,
 }
 
 impl ProposalChanges {
-    /// The changes for an overlay. The store must already have the changes of the previous overlay.
+    /// Computes the proposal index changes needed to flush `overlay`. All earlier overlays must already have been
+    /// written to the store.
     pub(super) fn from_overlay(kv: &dyn KvStore, overlay: &Overlay, limits: &Limits) -> Result<Self, StateFault> {
         let mut changes = Self::default();
         let is_consumed =
@@ -130,7 +132,7 @@ impl ProposalChanges {
         let terms_keys: Vec<&[u8]> = allocations.iter().map(|(key, _)| key.as_slice()).collect();
         let found = kv.get_many(Table::Meta, &terms_keys)?;
         for ((_, id), row) in allocations.iter().zip(found) {
-            // there are no rows if the terms had been pruned
+            // Skip an allocation that has no index rows, because its terms were pruned before the index was built.
             if let Some(row) = row {
                 let (terms_keys, party_keys) = allocation_keys(id, &read_terms(&row)?);
                 self.rows.extend(party_keys.into_iter().chain([terms_keys]).map(|key| (key, None)));
@@ -191,7 +193,8 @@ pub(super) fn stored_batch_at(kv: &dyn KvStore, position: Sequence) -> Result<Op
     let (_, number) = codec::read_head_key(key).ok_or(StateFault::UnreadableRow("heads"))?;
     let Some(row) = kv.get(Table::Batches, &number.to_be_bytes())? else { return Ok(None) };
     let batch = tables::read_batch(&row)?;
-    // if the position was pruned, the next stored head belongs to a later batch
+    // Check that the batch contains the log position. If the position was pruned, the scan has found a later batch
+    // instead.
     let contains_position = batch.record(position).is_some();
     Ok(contains_position.then(|| Arc::new(batch)))
 }
@@ -230,7 +233,8 @@ impl View<'_> {
         let (mut after, mut page) = (after.copied(), limit + 1);
         loop {
             let (terms_ids, is_last) = self.terms_ids_for_party(party, after, page, limits)?;
-            // double the scan size each time, because another scan is needed only when many proposals are closed
+            // Double the size of the next scan. Another scan is needed only if many of the scanned proposals turn out
+            // to be closed.
             (after, page) = (terms_ids.last().copied().or(after), page * 2);
             for proposal in
                 read_all(terms_ids.iter().map(|terms_id| self.open_proposal(terms_id, limits)))?.into_iter().flatten()
@@ -246,8 +250,8 @@ impl View<'_> {
         }
     }
 
-    /// Returns the ids after `after` of terms that name the party, and whether these are the last such ids. Some of the
-    /// proposals may be closed.
+    /// Returns one page of the terms ids of proposals that involve `party`, starting after the id `after`. Also returns
+    /// whether this is the last page. Some of the proposals may already be closed.
     fn terms_ids_for_party(
         &self,
         party: &Party,
@@ -256,7 +260,7 @@ impl View<'_> {
         limits: &Limits,
     ) -> Result<(BTreeSet<TermsId>, bool), StateFault> {
         let prefix = key(&[PARTY_PREFIX, party.as_bytes()]);
-        // start the scan after all rows of the terms `after`
+        // Start the scan just past the last index row for the terms id `after`.
         let from = after.map_or_else(Vec::new, |after| key(&[&prefix, after.as_bytes(), &[u8::MAX; 33]]));
         let terms_id =
             |key: &[u8]| key.get(prefix.len()..)?.first_chunk::<32>().map(|terms_id| TermsId::from_bytes(*terms_id));
@@ -266,8 +270,8 @@ impl View<'_> {
         for overlay in self.unstored_overlays() {
             sources.push(overlay.proposal_index(self.store, *limits)?.terms_ids(party, after, limit));
         }
-        // a source that reached the limit may have more ids, so ids beyond its last one have to wait for the next
-        // page
+        // A source that returned `limit` ids may have further ids. End the page where the earliest of these sources
+        // stopped, so that the next page skips no id.
         let ends = sources.iter().filter(|terms_ids| terms_ids.len() == limit).filter_map(|terms_ids| terms_ids.last());
         let end = ends.min().copied();
         let terms_ids = sources.into_iter().flatten().filter(|terms_id| end.is_none_or(|end| *terms_id <= end));

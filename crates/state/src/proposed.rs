@@ -1,5 +1,5 @@
-//! Looks up the full terms of allocations in the batches that created them, and indexes the new allocations of an
-//! overlay.
+//! Looks up the full settlement terms of allocations in the batches that created them, and indexes the recent
+//! allocations that are still in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -29,7 +29,7 @@ pub(super) fn find_allocation_terms(
             by_sequence.pop_first();
             continue;
         };
-        // each batch is read only once
+        // Process all allocations from this batch together, so that the batch is read only once.
         let first = batch.records.first().ok_or(StateFault::UnreadableRow("batches (places)"))?.sequence;
         let position = |sequence: &Sequence| usize::try_from(sequence.get().checked_sub(first.get())?).ok();
         let is_in_batch =
@@ -52,12 +52,13 @@ pub(super) fn find_allocation_terms(
     Ok(found)
 }
 
-/// An index of the allocations created in an overlay, by terms and by party. Consumed allocations remain until the
-/// overlay is replaced.
+/// An index, by terms and by party, of the allocations created in one overlay (a layer of recent changes in memory).
+/// Consumed allocations stay in the index until the overlay is replaced.
 #[derive(Debug, Default)]
 pub(super) struct ProposalIndex {
     was_queried: bool,
-    /// All new allocations. The first `indexed` of them are in the maps below, unless they were consumed before.
+    /// The ids of all recently created allocations. They are indexed lazily: the first `indexed_count` have been
+    /// processed, skipping any that were already consumed.
     created: Vec<OutputId>,
     indexed_count: usize,
     terms: BTreeMap<(TermsId, OutputId), Arc<Terms>>,
@@ -79,13 +80,14 @@ impl ProposalIndex {
         self.created.extend(allocations.map(|output| output.id));
     }
 
-    /// Records a query. Returns the allocations that are not indexed yet, and the `end` for [`Self::index`].
+    /// Marks the index as queried. Returns the allocations that are not indexed yet, and the total number of
+    /// allocations, which the caller passes to [`Self::index`] as `end`.
     pub(super) fn begin_query(&mut self) -> (&[OutputId], usize) {
         self.was_queried = true;
         (&self.created[self.indexed_count..], self.created.len())
     }
 
-    /// Adds the terms of the unspent allocations before `end`.
+    /// Indexes the allocations in `found` by terms and by party, and marks the first `end` allocations as indexed.
     pub(super) fn index(&mut self, found: Vec<(LiveOutput, Arc<Terms>)>, end: usize) {
         for (output, terms) in found {
             let Contract::Allocation(locked) = output.contract else { continue };
@@ -95,7 +97,7 @@ impl ProposalIndex {
         self.indexed_count = self.indexed_count.max(end);
     }
 
-    /// Ids of up to `limit` terms that name the party, after the given one.
+    /// Returns up to `limit` ids of terms that involve `party`, starting after the id `after`.
     pub(super) fn terms_ids(&self, party: &Party, after: Option<TermsId>, limit: usize) -> Vec<TermsId> {
         let lowest = (*party, TermsId::from_bytes([0; 32]));
         let from = after.map_or(Bound::Included(lowest), |after| Bound::Excluded((*party, after)));

@@ -4,7 +4,8 @@
 //! rows therefore need not be found and deleted one by one. They expire in the store, at a cost that does not depend on
 //! their number. Only attestations are deleted explicitly.
 //!
-//! Invariant: rows expire only once the new beginning is durable, because a restart applies the log from the durable state on.
+//! Invariant: rows expire only once the new start of the retained history is durable, because a restarted node
+//! reapplies the log on top of its durable state.
 
 use borsh::BorshDeserialize;
 use bytes::Bytes;
@@ -23,7 +24,8 @@ pub(super) const FIRST_STORED_BATCH_KEY: &[u8] = b"first-stored-batch";
 /// The maximum number of attestation rows that one flush deletes. This is several times what a flush can add, so that
 /// pruning catches up.
 const DELETED_ROWS_MAX: usize = 40_000;
-/// The tables of history whose rows are retained from the evidence boundary on ([`super::evidence`]).
+/// The history tables whose rows can outlive the retention period, because provers still need them as evidence (see
+/// [`super::evidence`]).
 pub(super) const EVIDENCE_TABLES: [Table; 3] = [Table::Batches, Table::Heads, Table::Tiles];
 
 /// The rows that a flush deletes.
@@ -52,8 +54,9 @@ impl Deletions {
     }
 }
 
-/// Tells the store to expire the rows before batch `first`. Refunds and retained references expire only before
-/// `references_start`, and evidence only before the `evidence` boundary.
+/// Tells the store that it may drop the history before batch `first`, with two exceptions. Refunds and payment
+/// references are retained from log position `references_start`. Rows that provers need are retained from batch
+/// `evidence`.
 pub(super) fn expire_before(
     kv: &dyn KvStore,
     first: FirstRetainedBatch,
@@ -82,8 +85,8 @@ pub(super) fn expire_before(
 
 /// Returns the smallest key to retain in each table that is sorted by age, given the first retained batch.
 pub(super) fn first_retained_keys(FirstRetainedBatch { batch, sequence }: FirstRetainedBatch) -> [(Table, Vec<u8>); 4] {
-    // Merkle proofs for retained entries need only the roots of earlier tiles, which are stored in the higher tile
-    // levels
+    // Prune the earlier Merkle tiles of the lowest level. Proofs for retained entries need only the roots of those
+    // tiles, which are stored in the higher levels.
     let tile = TileId { level: 0, index: sequence.get() >> TILE_HEIGHT };
     [
         (Table::Batches, batch.to_be_bytes().to_vec()),

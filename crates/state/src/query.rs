@@ -1,11 +1,12 @@
 //! Runs queries without reading the disk or decoding under the state lock, so that readers do not delay commits.
 //!
-//! A query runs in rounds. Under the lock, it sees the overlays and the results of its earlier reads. If it needs anything else, it
-//! records that read and ends the round with [`StateFault::Deferred`]. The recorded reads then run without the lock. The first round
-//! that records no read gives the result, which therefore reflects a single head.
+//! A query may take several attempts. Each attempt runs under the lock, and sees the in-memory overlays and the results
+//! of earlier reads. If the attempt needs other data, it queues the read and fails with [`StateFault::Deferred`]. The
+//! queued reads then run without the lock. The first attempt that queues no read produces the result, which therefore
+//! reflects a single head.
 //!
-//! Invariant: results are reused only until a flush begins or ends. In that time, the store changes only in rows that an overlay
-//! replaces, or that have expired.
+//! Invariant: read results are reused only until a flush starts or finishes. Until then, the only stored rows that can
+//! change are expired rows and rows that an overlay shadows.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -20,8 +21,8 @@ use storage::{KvStore, Table};
 use super::tables::View;
 use super::{LedgerState, MemoryState, StateFault};
 
-/// Queries need about five rounds. If commits keep changing what a query needs, it does its remaining reads under the lock after
-/// this many rounds, so that it finishes.
+/// The maximum number of attempts at a query. The last attempt reads the disk under the state lock, so that the query
+/// finishes even if commits keep changing the rows that it needs. A typical query takes about five attempts.
 const ROUNDS_MAX: usize = 64;
 
 /// Identifies a read within one query.
@@ -37,17 +38,19 @@ pub(super) enum ReadKey {
     Batch(u64),
     BatchAt(Sequence),
     Events(Sequence),
-    /// A result that is derived from the rows with this key: the name of its kind, and the key.
+    /// A value that is computed from stored rows. The fields are a label for the kind of value, and the key of the
+    /// rows.
     Derived(&'static str, Vec<u8>),
 }
 
 type ReadResult = Box<dyn Any + Send>;
 type Read = Box<dyn FnOnce(&dyn KvStore) -> Result<ReadResult, StateFault> + Send>;
 
-/// The reads of one query, or of several queries that share them.
+/// The pending store reads and cached read results of a query. Several queries may share them.
 #[derive(Default)]
 pub(super) struct QueryReads {
-    /// The memory's generation, and whether its flush had ended, when the results were read.
+    /// The state version for which the cached reads are valid. It consists of a token for the in-memory changes, and
+    /// whether the last flush had finished.
     version: Option<(Arc<()>, bool)>,
     results: HashMap<ReadKey, ReadResult>,
     pending: Vec<(ReadKey, Read)>,
@@ -82,8 +85,9 @@ impl<'a> StoreReader<'a> {
         Self { kv, query: None }
     }
 
-    /// Runs work that reads the disk or decodes. In a query, the first call with a key defers the work. The result is cloned under
-    /// the lock, so a large result belongs in an [`Arc`].
+    /// Runs `read`, which may access the disk or decode rows. Within a query, the first call for a `key` queues `read`
+    /// and returns [`StateFault::Deferred`], and a retry returns the cached result. Results are cloned under the state
+    /// lock, so wrap large results in an [`Arc`].
     pub(super) fn load<T: Clone + Send + 'static>(
         self,
         key: ReadKey,
@@ -128,18 +132,20 @@ impl<'a> StoreReader<'a> {
     }
 }
 
-/// Collects independent reads. It continues after a deferred read, so that one round records all of them.
+/// Collects the results of independent reads without stopping at the first error, so that a single attempt at a query
+/// queues all the disk reads that it needs.
 pub(super) fn read_all<T>(reads: impl Iterator<Item = Result<T, StateFault>>) -> Result<Vec<T>, StateFault> {
     Vec::from_iter(reads).into_iter().collect()
 }
 
 impl LedgerState {
-    /// Runs a query at one head. `round` may be called several times.
+    /// Runs a query against a consistent view of the state. The closure is called again after each set of deferred disk
+    /// reads.
     pub(super) fn query<R>(&self, round: impl Fn(&View<'_>) -> Result<R, StateFault>) -> Result<R, StateFault> {
         self.query_with(&Mutex::default(), round)
     }
 
-    /// As [`Self::query`], but reuses the reads of earlier queries.
+    /// Runs a query like [`Self::query`], reusing the read results that earlier queries cached in `reads`.
     pub(super) fn query_with<R>(
         &self,
         reads: &Mutex<QueryReads>,
@@ -159,7 +165,8 @@ impl LedgerState {
             for (key, read) in std::mem::take(&mut reads.pending) {
                 match read(&*self.kv) {
                     Ok(result) => drop(reads.results.insert(key, result)),
-                    // the rows may have been pruned since the round, which only a read under the lock can rule out
+                    // Retry with all reads under the state lock, because the row may have been pruned while the lock
+                    // was released.
                     Err(StateFault::UnreadableRow(_)) => rounds = ROUNDS_MAX,
                     Err(fault) => return Err(fault),
                 }
@@ -167,8 +174,9 @@ impl LedgerState {
         }
     }
 
-    /// The view from which an entry's effects are computed. It reads the disk directly. No writer waits for the state lock
-    /// meanwhile, so readers are not blocked.
+    /// Calls `compute` with a view that reads the disk directly instead of deferring reads. This is used to compute a
+    /// log entry's effects. Meanwhile, writers queue on `compute_lock` rather than on the state lock, so readers are
+    /// not blocked.
     pub(super) fn apply_view<R>(&self, compute: impl FnOnce(View<'_>) -> R) -> R {
         let _computing = self.compute_lock.lock();
         compute(View { store: StoreReader::direct(&*self.kv), memory: &self.read() })

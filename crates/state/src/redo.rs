@@ -7,7 +7,8 @@ use ledger::parallel::Serial;
 use super::{BatchRecord, ChangeSource, EntryResult, LedgerState, StateFault};
 
 impl LedgerState {
-    /// Executes the next batch again, and checks that this gives the same record, head included.
+    /// Replays the next batch from its record, and checks that the result, including the ledger head, matches that
+    /// record.
     ///
     /// # Errors
     /// The result differs from the record, or the store fails. The state must then be discarded.

@@ -1,6 +1,6 @@
-//! Queries on references and on the settlement or refund of terms. They reach back over the reference retention period
-//! ([`ledger::memory`]). A query reads the batch if this node still has it, and otherwise the rows retained from that
-//! batch ([`super::retained_references`]).
+//! Queries on references and on the settlement or refund of terms, covering the whole reference retention period
+//! ([`ledger::reference_retention`]). A query reads the batch if this node still has it, and otherwise the rows
+//! retained from that batch ([`super::retained_references`]).
 
 use std::sync::Arc;
 
@@ -23,12 +23,14 @@ use super::{BatchRecord, CoreRow, LedgerState, StateFault, codec, proposals};
 /// The events of a transaction, and the head after its batch.
 type DecodedEvents = (Arc<[SettlementEvent]>, Head);
 
-/// The transaction that has settled terms or committed a note.
+/// The log position and batch of the transaction that settled a trade or committed a note (a payment reference or an
+/// asset description).
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Claim {
     pub(super) sequence: Sequence,
     pub(super) batch: u64,
-    /// The transaction's id and settlement event, which are stored in the row once the batch may have been pruned.
+    /// The transaction's id and the number of its settlement event. Present only once the batch is due for pruning;
+    /// before that, they are read from the batch.
     pub(super) first_commit: Option<FirstCommit>,
 }
 
@@ -52,7 +54,8 @@ impl LedgerState {
         self.read().core.pruned_references()
     }
 
-    /// The event to which a party has given this reference, and the head after its batch.
+    /// Looks up the settlement event that carries the party's `reference`. Returns the event and the head after its
+    /// batch.
     pub fn event_by_reference(
         &self,
         party: &Party,
@@ -61,8 +64,9 @@ impl LedgerState {
         self.query(|view| view.event_by_reference(party, reference, &self.limits))
     }
 
-    /// Returns the status of a party's reference as of a single head: its event, the event that closed its proposal if
-    /// any, and which references have been pruned.
+    /// Returns the status of a party's payment or trade reference, read at a single ledger head. The status includes
+    /// the event that used the reference, any event that settled or refunded its proposal, and how far references have
+    /// been pruned.
     pub fn reference_status(
         &self,
         party: &Party,
@@ -71,7 +75,8 @@ impl LedgerState {
         self.status_of(party, reference, &Mutex::default())
     }
 
-    /// The statuses of several references, each at its own head. A transaction that has several of them is decoded once.
+    /// Returns the status of each reference. The statuses may be read at different heads. A transaction that carries
+    /// several of the references is decoded only once.
     pub fn reference_statuses(
         &self,
         references: &[(Party, SettlementReference)],
@@ -97,7 +102,7 @@ impl LedgerState {
         })
     }
 
-    /// The status of the reference under which funds were last locked to an open proposal.
+    /// Returns the status of the reference attached to the most recent allocation of an open proposal.
     pub fn proposal_reference(&self, terms: &TermsId) -> Result<ReferenceStatus, StateFault> {
         self.query(|view| {
             let (head, pruned) = view.memory.core.pruned_references();
@@ -134,8 +139,8 @@ impl CoreRow {
 }
 
 impl View<'_> {
-    /// Returns the point in history from which references are retained. This does not depend on the rows that this node
-    /// still has on disk.
+    /// Returns the point in the log from which payment and trade references are retained. It is the same on every
+    /// replica, even if older rows are still on this node's disk.
     pub(super) fn references_retained_from(&self) -> Mark {
         if is_injected(InjectedBug::ReferencePrunedWithHistory) {
             return self.history_start();
@@ -143,8 +148,8 @@ impl View<'_> {
         self.memory.core.references_retained_from()
     }
 
-    /// Returns the parties to an allocation's terms from the retained proposal event. Once the proposal's batch is
-    /// pruned, that event exists only if it has a reference that is still retained.
+    /// Returns the parties to the trade that an allocation funds, by reading the trade's proposal event. If the
+    /// proposal's batch was pruned, the event is found only if it has a payment reference that is still retained.
     pub(super) fn retained_proposal_parties(
         &self,
         output: &ledger::view::LiveOutput,
@@ -160,7 +165,8 @@ impl View<'_> {
         Ok(proposal.map(|event| event.parties().collect()))
     }
 
-    /// Looks in the overlays for the transaction that settled the terms or committed the note with this key.
+    /// Searches the recent in-memory changes for the transaction that committed `key`, which is the id of settlement
+    /// terms or of a note (a payment reference or an asset description).
     pub(super) fn recent_claim(&self, key: &TermsId) -> Option<Claim> {
         let key = codec::settlement_key(key);
         let (sequence, batch) = *self.overlays().find_map(|overlay| overlay.transactions.get(&key))?;
@@ -173,7 +179,7 @@ impl View<'_> {
         Ok(claim.filter(|claim| claim.sequence >= self.references_retained_from().sequence))
     }
 
-    /// Returns the id of the transaction that made a retained claim.
+    /// Returns the id of the transaction at this location, which must be within the reference retention period.
     pub(super) fn claiming_transaction(&self, claim: Claim) -> Result<TransactionId, StateFault> {
         if let Some(first_commit) = claim.first_commit {
             return Ok(first_commit.transaction);
@@ -194,7 +200,7 @@ impl View<'_> {
         Ok(Some((event.ok_or(StateFault::UnreadableRow("transactions (reference)"))?, head)))
     }
 
-    /// The claim of terms that have settled, with its transaction and the number of its event.
+    /// Finds the transaction that settled `terms`. Returns its location, its id and the number of its settlement event.
     fn settlement_of(
         &self,
         terms: &TermsId,
@@ -204,8 +210,8 @@ impl View<'_> {
         if let Some(FirstCommit { transaction, settled_event }) = claim.first_commit {
             return Ok(settled_event.map(|number| (claim, transaction, number)));
         }
-        // The table also indexes transaction ids and note ids. The batch can be missing only if the key is a
-        // transaction id.
+        // If the batch has been pruned, report the terms as not settled. A real settlement would have been handled
+        // above, so this row must belong to a transaction id, which the same table also indexes.
         let Some(batch) = self.unpruned_batch(claim.batch)? else { return Ok(None) };
         let (events, _) = self.decode_events(batch, claim.sequence, *limits)?;
         let settled = events.iter().find(|event| event.kind == EventKind::Settled && event.terms == Some(*terms));
@@ -229,8 +235,8 @@ impl View<'_> {
         let Some(terms) = &proposal.terms else { return Ok(None) };
         if let Some((claim, transaction, number)) = self.settlement_of(terms, limits)? {
             let (events, head) = self.events_of_claim(claim, limits)?;
-            // reconstruct the event from the proposal, because a settlement event without a reference is not retained
-            // after pruning
+            // Reconstruct the settlement event from the proposal if necessary, because pruning discards settlement
+            // events that have no reference.
             let reconstruct_event = || SettlementEvent {
                 transaction,
                 sequence: claim.sequence,
@@ -277,8 +283,8 @@ impl View<'_> {
         }
     }
 
-    /// Returns the events of a claim's transaction and the head after its batch. If the batch was pruned, events
-    /// without references may be missing.
+    /// Returns the events of the transaction at this location, and the head after its batch. If the batch was pruned,
+    /// events without references may be missing.
     fn events_of_claim(&self, claim: Claim, limits: &Limits) -> Result<DecodedEvents, StateFault> {
         if let Some(first_commit) = claim.first_commit {
             return self.retained_events(first_commit.transaction, claim.sequence);

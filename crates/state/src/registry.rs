@@ -1,8 +1,9 @@
-//! The registry, which records a cluster's incarnation and the state of its members' disks, from protocol 6 on.
+//! The replicated registry of a cluster's incarnation (its unique random id) and the state of its members' disks. It
+//! exists from protocol version 6.
 //!
 //! Raft assumes that a member never loses entries that it has acknowledged. Rolling a disk back to an older copy breaks
-//! that assumption without leaving a trace on the disk itself. The log therefore records each member's newest start and
-//! a lower bound on the length of its log.
+//! that assumption without leaving a trace on the disk itself. The log therefore records each member's most recent
+//! process start, and a lower bound on the length of the member's log.
 //!
 //! Registry updates are replicated in the same log as the ledger, but create no batch and begin no epoch.
 
@@ -22,18 +23,19 @@ use super::{AppliedEntry, EntryResult, LedgerState, StateFault};
 /// that [`ledger::entry::LogPayload`] does not use.
 const ENTRY_PREFIX: [u8; 10] = [Protocol::REGISTRY.number(), 0, 0, 0, 0, 0, 0, 0, 0, 3];
 
-/// Identifies a cluster from its creation or its restore on. Random, so that no two clusters share it, whatever their names.
+/// A random id that is assigned when a cluster is created or restored. It distinguishes clusters even if they have the
+/// same name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Incarnation([u8; 16]);
 
 impl Incarnation {
-    /// Generates a random incarnation.
+    /// Generates a random incarnation id for a new or restored cluster.
     #[must_use]
     pub fn random(entropy: &dyn Entropy) -> Self {
         Self((u128::from(next_u64(entropy)) << 64 | u128::from(next_u64(entropy))).to_be_bytes())
     }
 
-    /// The bytes on the wire.
+    /// Returns the incarnation's wire encoding.
     pub const fn as_bytes(&self) -> &[u8; 16] {
         &self.0
     }
@@ -48,51 +50,55 @@ impl fmt::Display for Incarnation {
 /// Identifies one start of a node process on a particular disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct NodeStart {
-    /// Counts the starts on this disk, from 1.
+    /// The number of times that the node has started on this disk, including this time.
     pub number: u64,
-    /// Random, to tell apart the starts of two copies of the disk.
+    /// A random value that distinguishes two process starts that have the same start number because the disk was
+    /// cloned.
     pub nonce: u64,
 }
 
 /// The history of node starts and the log length that a process found on its disk at startup.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct DiskLineage {
-    /// The earlier starts on this disk, oldest first, beginning with the last start that the node saw in the registry.
+    /// The node's earlier process starts on this disk, oldest first. Starts that are older than the last start
+    /// confirmed by the cluster are omitted.
     pub earlier_starts: Vec<NodeStart>,
-    /// The start of this process.
+    /// The start number and nonce of the current process.
     pub start: NodeStart,
-    /// The index after the last entry that the log or the state held.
+    /// One past the index of the last Raft entry that was in the log or applied to the state at startup.
     pub log_end: u64,
 }
 
 /// The registry's record of a member's disk, used to detect a rollback.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct DiskRecord {
-    /// The member's most recently registered start.
+    /// The member's most recent process start that the cluster has recorded.
     pub start: NodeStart,
-    /// As of the registered start, the member had acknowledged all entries before this index, and they are committed.
+    /// A lower bound on the length of the member's log. All entries before this index are committed, and the member has
+    /// acknowledged them.
     pub log_end: u64,
 }
 
-/// Proof that a disk is not the one that a member last used.
+/// The reason why a member's disk is known to be a rolled-back or cloned copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error, BorshSerialize, BorshDeserialize)]
 pub enum StaleDisk {
-    /// The disk is a copy that is missing a later start of the member.
+    /// The disk is an old copy: it has no record of a process start that the cluster has seen. Contains the number of
+    /// that start.
     #[error("the disk has no record of the node's start number {0}")]
     MissedStart(u64),
     /// The disk is a copy that is missing log entries that the member has acknowledged.
     #[error("the disk holds {held} log entries, but the node has acknowledged {acknowledged}")]
     LostEntries {
-        /// Entries on the disk, counting purged ones.
+        /// The number of log entries on the disk, including purged entries.
         held: u64,
-        /// Entries that the member has acknowledged.
+        /// The number of log entries that the member has acknowledged.
         acknowledged: u64,
     },
 }
 
 impl DiskRecord {
-    /// Checks that `disk` is consistent with this record. A record that is older than the disk's lineage cannot reveal
-    /// a rollback.
+    /// Checks that `disk` is not a rolled-back or cloned copy of the disk that this record describes. A rollback cannot
+    /// be detected if this record is older than every process start listed in `disk`.
     ///
     /// # Errors
     /// If the disk is an older copy, or a copy that has diverged.
@@ -111,12 +117,13 @@ impl DiskRecord {
     }
 }
 
-/// A cluster's incarnation, and its records of its members' disks.
+/// The replicated record of a cluster's incarnation (its unique random id) and of its members' disks, used to detect
+/// rolled-back disks.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Registry {
-    /// The cluster's incarnation.
+    /// The random id that the cluster received when it was formed or last restored.
     pub incarnation: Incarnation,
-    /// The first batch that was sequenced in this incarnation.
+    /// The first batch that was sequenced after the cluster received its current incarnation id.
     pub first_batch: u64,
     /// The record of each member's disk, by node id.
     pub disks: BTreeMap<u64, DiskRecord>,
@@ -125,15 +132,15 @@ pub struct Registry {
 /// A log entry in which the leader reports the state of the members' disks.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct RegistryUpdate {
-    /// Becomes the cluster's incarnation if it has none yet.
+    /// A random incarnation id, which the cluster adopts if it has no such id yet.
     pub incarnation: Incarnation,
-    /// For each node id, the lineage of the member's disk and the index before which the member has acknowledged all
-    /// entries.
+    /// The state of each member's disk, by node id: its history of process starts, and the number of log entries that
+    /// the member has acknowledged.
     pub disks: BTreeMap<u64, (DiskLineage, u64)>,
 }
 
 impl RegistryUpdate {
-    /// The bytes of the log entry.
+    /// Encodes the update as a log entry.
     pub fn encode(&self) -> Bytes {
         let mut bytes = ENTRY_PREFIX.to_vec();
         append_canonical_bytes(&mut bytes, self);
@@ -166,14 +173,15 @@ impl Registry {
 }
 
 impl LedgerState {
-    /// The registry; `None` before protocol 6, and until a leader has made it.
+    /// Returns the registry of the cluster's incarnation and its members' disks. Returns `None` before protocol 6, and
+    /// until the first registry update is applied.
     pub fn registry(&self) -> Option<Registry> {
         self.read().core.registry.clone()
     }
 
-    /// Gives a restored state a new cluster incarnation. Before protocol 6, the incarnation is assigned only when that
-    /// version is activated. On a governed ledger, this reads the whole state to compute the hash that the governors
-    /// must sign.
+    /// Assigns a new incarnation (the cluster's unique random id) after a restore from a backup. Before protocol
+    /// version 6, the id is assigned only when that version is activated. On a governed ledger, this reads the whole
+    /// state to compute the hash that the governors must sign.
     pub fn reincarnate(&self, incarnation: Incarnation, position: Bytes) -> Result<(), StateFault> {
         self.reincarnate_with_progress(incarnation, position, &|_| {})
     }
@@ -191,7 +199,7 @@ impl LedgerState {
         memory.advance_position(&position);
         memory.core.restored = restored;
         if let Some(coverage) = &mut memory.core.coverage {
-            // a restored ledger uses a new backup repository, so nothing is archived yet
+            // Reset the archive's progress, because a restored ledger uses a new, empty backup repository.
             coverage.archived_batch = 0;
         }
         if memory.core.configuration.protocol >= Protocol::REGISTRY && !is_injected(InjectedBug::IncarnationReused) {
@@ -219,8 +227,8 @@ impl LedgerState {
 mod tests {
     use super::*;
 
-    /// Builds a disk lineage with `log_end` entries. Each start in `starts` is written as its number and a letter for
-    /// its nonce, such as `4a 5b`.
+    /// Builds a test disk history whose log has `log_end` entries. `starts` lists the process starts, each as its
+    /// number and a letter for its nonce, such as `4a 5b`.
     fn disk(starts: &str, log_end: u64) -> DiskLineage {
         let start = |text: &str| match text.as_bytes() {
             [number, letter] => NodeStart { number: u64::from(number - b'0'), nonce: u64::from(*letter) },

@@ -27,20 +27,23 @@ use storage::{KvChanges, KvStore, Table};
 use super::query::StoreReader;
 use super::{BatchRecord, LedgerState, StateFault, codec};
 
-/// Key in `Meta` of the [`FirstRetainedBatch`].
+/// The `Meta` key that stores the first batch that must stay on disk ([`FirstRetainedBatch`]).
 pub(super) const FIRST_RETAINED_BATCH_KEY: &[u8] = b"first-whole-batch";
-/// The key prefixes of retained event rows and head rows. They are long enough that no hash begins with them.
+/// The key prefix of the event rows that are retained from pruned batches. It is 16 bytes long, so that it cannot
+/// collide with the hashes that are the table's other keys.
 const EVENT_PREFIX: &[u8; 16] = b"seriatim event..";
 const HEAD_PREFIX: &[u8; 16] = b"seriatim head...";
-/// The byte that marks a row as a retained reference. Other rows have the first byte of an outcome, 0 or 1, at the same
-/// offset.
+/// The tag byte that identifies a `Transactions` row as retained from a pruned batch. Ordinary rows have 0 or 1 (the
+/// first byte of an outcome) at the same offset.
 const FORMAT: u8 = Protocol::REFERENCES.number();
 
-/// The transaction that has settled terms or committed a note.
+/// The record that remains of a settlement or a note (a payment reference or an asset description) after its batch is
+/// pruned. It identifies the transaction that committed it.
 #[derive(Debug, Clone, Copy, BorshSerialize, BorshDeserialize)]
 pub(super) struct FirstCommit {
     pub(super) transaction: TransactionId,
-    /// The number of the event in which the terms settled. `None` for a note.
+    /// The number of the settlement event within the transaction, or `None` if this record is for a note instead of a
+    /// settlement.
     pub(super) settled_event: Option<u16>,
 }
 
@@ -81,20 +84,22 @@ impl From<Mark> for FirstRetainedBatch {
     }
 }
 
-/// The reference and event rows that one flush extracts from pruned batches.
+/// The payment references and events that one flush copies out of batches that are about to be pruned, so that they can
+/// still be queried.
 #[derive(Debug)]
 pub(super) struct RetainedReferences {
     /// The rows to write, as (log position, key, value).
     rows: Vec<(Sequence, Vec<u8>, Vec<u8>)>,
-    /// The first batch that `rows` covers. The range ends before `next`.
+    /// The first batch from which `rows` were extracted.
     first: FirstRetainedBatch,
     next: FirstRetainedBatch,
 }
 
 impl RetainedReferences {
-    /// Extracts the retained references of the next batches that have left the history. With a large backlog, one flush
-    /// processes only twice as many bytes of batches as it writes, plus a fixed allowance, so that pruning catches up
-    /// gradually.
+    /// Copies the payment references out of the next batches that are due for pruning.
+    ///
+    /// The work per flush is limited to twice the size of the flushed batches, plus a fixed allowance, so a large
+    /// backlog is cleared gradually.
     pub(super) fn find(state: &LedgerState) -> Result<Self, StateFault> {
         let (references_start, history_start, written_bytes) = {
             let memory = state.read();
@@ -115,8 +120,8 @@ impl RetainedReferences {
         Ok(retained)
     }
 
-    /// Creates an empty set of rows that resumes at the batch in `stored`, the store's [`FIRST_RETAINED_BATCH_KEY`]
-    /// row.
+    /// Creates an empty collection that resumes extracting references where the last flush stopped. `stored` is the
+    /// value of the [`FIRST_RETAINED_BATCH_KEY`] row.
     pub(super) fn resume_from(stored: Option<&[u8]>, references_start: Mark) -> Result<Self, StateFault> {
         let stored = stored.map(FirstRetainedBatch::try_from_slice).transpose();
         let stored = stored.map_err(|_reason| StateFault::UnreadableRow("meta/first-whole-batch"))?;
@@ -129,8 +134,8 @@ impl RetainedReferences {
         Self { rows: Vec::new(), next: self.first, ..self }
     }
 
-    /// Adds the rows of the next batch. `claimed_at` returns the log position at which the given terms are recorded as
-    /// settled.
+    /// Extracts the reference and event rows of the next batch. `settled_at` returns the log position at which the
+    /// given terms are recorded as settled.
     pub(super) fn add(
         &mut self,
         batch: &BatchRecord,
@@ -139,7 +144,8 @@ impl RetainedReferences {
         limits: &Limits,
     ) -> Result<(), StateFault> {
         let (head, rows_before) = (&batch.head, self.rows.len());
-        // terms that settled before protocol 4 have no row, and must not get one
+        // If the batch was applied before reference retention was activated, retain only the settlements that are
+        // already indexed. Terms that settled before protocol version 4 were never indexed, and must stay unindexed.
         let is_recent = references.is_some_and(|it| head.batch > it.made_after_batch());
         let transactions = batch.records.iter().zip(batch.transactions(limits)?);
         for (record, received) in transactions.filter(|(record, _)| record.outcome.is_committed()) {
@@ -168,10 +174,11 @@ impl RetainedReferences {
         Ok(())
     }
 
-    /// Adds the rows at or after `references_start` to `changes`. They must be written after the overlay's rows, which
-    /// they replace.
+    /// Adds the extracted rows from log position `references_start` onwards to `changes`. Call this after adding the
+    /// other in-memory changes, because these rows overwrite some of them.
     pub(super) fn emit(&self, references_start: Mark, changes: &mut dyn KvChanges) {
-        // skip references that were pruned since the rows were collected, because they may have been reused
+        // Skip the references that were pruned after these rows were collected, because a party may have reused them
+        // since.
         for (_, key, row) in self.rows.iter().filter(|(sequence, ..)| *sequence >= references_start.sequence) {
             changes.put(Table::Transactions, key, row);
         }
@@ -180,12 +187,12 @@ impl RetainedReferences {
         }
     }
 
-    /// The first batch that has to stay once the rows are durable.
+    /// Returns the first batch that must remain on disk once the extracted reference rows are durable.
     pub(super) fn first_retained_batch(&self, references_start: Mark) -> FirstRetainedBatch {
         self.next.max(references_start.into())
     }
 
-    /// Returns the row keys that are 32-byte ids of notes or terms.
+    /// Returns the 32-byte ids among the extracted rows' keys, for adding to the Bloom filter of stored ids.
     pub(super) fn ids(&self) -> impl Iterator<Item = &[u8; 32]> {
         self.rows.iter().filter_map(|(_, key, _)| key.as_slice().try_into().ok())
     }

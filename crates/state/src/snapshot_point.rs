@@ -18,7 +18,7 @@ pub const SNAPSHOT_POINT_ENTRY: &[u8] = &[Protocol::GOVERNORS.number(), 0, 0, 0,
 /// The number of state exports retained, so that a node can finish reading one while other nodes request newer ones.
 const EXPORTS_MAX: usize = 3;
 
-/// An overlay that accepts no further changes, with the core row as of its last entry.
+/// In-memory changes that are frozen for a flush, with the ledger metadata as of their last log entry.
 #[derive(Debug)]
 pub(super) struct FrozenChanges {
     pub(super) changes: Overlay,
@@ -26,13 +26,13 @@ pub(super) struct FrozenChanges {
 }
 
 impl MemoryState {
-    /// Freezes and returns the current overlay, replacing it with an empty one.
+    /// Takes the current in-memory changes so that they can be flushed, and starts an empty overlay for later changes.
     pub(super) fn freeze_current(&mut self) -> FrozenChanges {
         let successor = self.current.successor(&self.core.history);
         FrozenChanges { changes: std::mem::replace(&mut self.current, successor), core: self.core.clone() }
     }
 
-    /// Returns the core row that the next flush would write if it started now.
+    /// Returns the ledger metadata that a flush would write if it started now.
     pub(super) fn core_of_next_flush(&self) -> &CoreRow {
         self.frozen.as_ref().map_or(&self.core, |frozen| &frozen.core)
     }
@@ -86,8 +86,8 @@ impl LedgerState {
         self.open_export(DetachedContent::Current)
     }
 
-    /// Returns the head and the hash of the state that decides outcomes. Reads the whole state, calling `progress` with
-    /// the number of bytes hashed so far.
+    /// Computes the ledger head and state hash that the governors sign to approve a restore. Reads the whole state,
+    /// calling `progress` with the number of bytes hashed so far.
     pub fn restore_point(&self, progress: &dyn Fn(u64)) -> Result<RestorePoint, StateFault> {
         let export = self.flush_and_export()?;
         let mut bytes = 0;
@@ -108,7 +108,7 @@ impl LedgerState {
         let mut exports = self.exports.lock();
         exports.push_back(Arc::new(export));
         let oldest = (exports.len() > EXPORTS_MAX).then(|| exports.pop_front());
-        // release the lock first, because removing the oldest export's files takes time
+        // Release the lock before dropping the oldest export, because removing its files is slow.
         drop(exports);
         drop(oldest);
     }

@@ -1,5 +1,5 @@
-//! The outputs consumed in an overlay, with their spenders. Only a double spend needs a lookup, so the outputs are
-//! appended unsorted, indexed at the first lookup, and sorted when they are flushed.
+//! Tracks recently spent outputs and their spending transactions in memory. Only a double spend needs a lookup, so the
+//! outputs are appended unsorted, indexed at the first lookup, and sorted when they are flushed.
 
 use foldhash::HashMap;
 use ledger::apply::BatchEffects;
@@ -18,7 +18,8 @@ pub(super) struct SpentOutputs {
 struct SpentIndex {
     /// The number of spent outputs that have been indexed so far.
     indexed_count: usize,
-    /// The position of each output in the list of spent outputs, keyed by its creating transaction and its reference.
+    /// The index of each output in the list of spent outputs. The key is the creating transaction's log position, with
+    /// the output's index and id prefix.
     positions: HashMap<(Sequence, SpentOutputRef), usize>,
 }
 
@@ -62,7 +63,8 @@ impl SpentOutputs {
         }
     }
 
-    /// The transaction that consumed this output of the transaction at `creator`.
+    /// Returns the transaction that spent output `index` of the transaction at log position `creator`, if this list
+    /// records the spend.
     pub(super) fn find_spender(&self, creator: Sequence, index: u16, id: &OutputId) -> Option<TransactionId> {
         let SpentIndex { indexed_count, positions } = &mut *self.index.lock();
         for (position, output) in self.outputs.iter().enumerate().skip(*indexed_count) {
@@ -72,7 +74,7 @@ impl SpentOutputs {
         positions.get(&(creator, SpentOutputRef::new(index, id))).map(|position| self.outputs[*position].spender_id)
     }
 
-    /// Emits, in key order, the `SpentOutputs` rows of outputs created at log position `first` or later.
+    /// Emits, in key order, the `Spent` table's rows for outputs created at log position `first` or later.
     pub(super) fn emit(&self, first: Sequence, emit: &mut dyn FnMut(&[u8], &[u8])) {
         let retained = self.outputs.iter().enumerate().filter(|(_, output)| output.creator >= first);
         let mut order: Vec<(SpentKey, usize)> = retained.map(|(position, output)| (output.key(), position)).collect();

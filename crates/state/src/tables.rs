@@ -1,4 +1,5 @@
-//! One view of all layers: the current overlay, the flushed overlay, and the store.
+//! Reads and writes the state's tables. Reads combine the recent changes in memory (the overlays) with the rows on
+//! disk.
 
 use std::collections::VecDeque;
 use std::ops::Bound;
@@ -31,30 +32,31 @@ use super::{
 
 /// The `Meta` key of the core row, which holds the ledger-wide metadata.
 pub(super) const CORE_KEY: &[u8] = b"core";
-/// Key in `Meta` of the registry.
+/// The `Meta` key of the registry, which records the cluster's incarnation and its members' disks.
 pub(super) const REGISTRY_KEY: &[u8] = b"registry";
-/// The `Meta` key of the reference retention state.
+/// The key in the `Meta` table of the row that tracks how long payment and trade references are retained.
 const REFERENCES_KEY: &[u8] = b"references";
 /// The `Meta` key of the settings that the governors signed most recently.
 const GOVERNANCE_KEY: &[u8] = b"governance";
-/// Key in `Meta` of a row that only a private ledger has.
+/// The `Meta` key whose presence marks the ledger as private.
 const PRIVATE_KEY: &[u8] = b"private";
-/// Key in `Meta` of the last restore under governors.
+/// The `Meta` key of the head and state hash from a governed ledger's most recent restore.
 pub(super) const RESTORED_KEY: &[u8] = b"restored";
-/// Key in `Meta` of the evidence boundary.
+/// The `Meta` key of the row that records which old batches are retained as evidence for provers.
 pub(super) const EVIDENCE_KEY: &[u8] = b"evidence";
-/// Key in `Meta` of the setting that lets pruning ignore the provers.
+/// The `Meta` key of the setting that allows batches to be pruned before the provers have attested them.
 const PRUNE_UNATTESTED_KEY: &[u8] = b"prune-unattested";
-/// Key in `Meta` of the proved and archived batches.
+/// The `Meta` key of the row that records which batches have been proved and archived.
 pub(super) const COVERAGE_KEY: &[u8] = b"coverage";
-/// Key in `Meta` of the acknowledged gaps, and of whether pruning waits for the archive.
+/// The key in the `Meta` table of two settings: which unproved batches the operator has acknowledged, and whether
+/// batches must be archived before they are pruned.
 const COVERAGE_SETTINGS_KEY: &[u8] = b"coverage-settings";
 
 pub(super) fn read_core(kv: &dyn KvStore, identity: &LedgerIdentity) -> Result<CoreRow, StateFault> {
     read_core_from(&|key| kv.get(Table::Meta, key), identity)
 }
 
-/// Reads a row of `Meta`.
+/// A function that reads one row of the `Meta` table by key.
 pub(super) type ReadMeta<'a> = dyn Fn(&[u8]) -> Result<Option<Bytes>, StorageFault> + 'a;
 
 pub(super) fn read_core_from(meta: &ReadMeta<'_>, identity: &LedgerIdentity) -> Result<CoreRow, StateFault> {
@@ -114,7 +116,7 @@ pub(super) fn check_unspent(kv: &dyn KvStore, core: &CoreRow) -> Result<(), Stat
             rows += 1;
         }
         match page.last() {
-            // the smallest key after the last one seen
+            // Continue the scan just after the last key of this page.
             Some((last, _)) if page.len() == ROWS_PER_SCAN => from = [last.as_ref(), &[0]].concat(),
             Some(_) | None => break,
         }
@@ -133,7 +135,8 @@ fn sort_by_id<T>(rows: &mut [T], id: impl Fn(&T) -> &[u8; 32]) {
 }
 
 fn emit_transactions(overlay: &Overlay, changes: &mut dyn KvChanges) {
-    // most outcomes are the same, and need not be looked up in their batches
+    // Most transactions have the same plain `Committed` outcome, so only the other outcomes are put into a lookup
+    // table.
     let usual = RecordedOutcome::Committed { chosen: Vec::new() };
     let records = overlay.batches.values().flat_map(|batch| &batch.records);
     let unusual = records.filter(|record| record.outcome != usual).map(|record| (record.sequence, &record.outcome));
@@ -148,7 +151,7 @@ fn emit_transactions(overlay: &Overlay, changes: &mut dyn KvChanges) {
     }
 }
 
-/// Adds all of an overlay's changes and the core row to `changes`. All rows are encoded into one reused buffer.
+/// Adds all of an overlay's changes and the ledger metadata to `changes`. All rows are encoded into one reused buffer.
 pub(super) fn emit(overlay: &Overlay, core: &CoreRow, changes: &mut dyn KvChanges) {
     let mut row = Vec::new();
     let mut encode = |write: &dyn Fn(&mut Vec<u8>), changes: &mut dyn KvChanges, table: Table, key: &[u8]| {
@@ -172,7 +175,7 @@ pub(super) fn emit(overlay: &Overlay, core: &CoreRow, changes: &mut dyn KvChange
     });
     drop(unspent);
     let history_start = core.history.beginning();
-    // spenders of pruned transactions' outputs are never looked up
+    // Omit spent outputs whose creating transaction was pruned, because their spenders are never looked up.
     overlay.spent.emit(history_start.sequence, &mut |key, row| changes.put(Table::Spent, key, row));
     emit_transactions(overlay, changes);
     for (terms, refund) in &overlay.refunds {
@@ -264,7 +267,7 @@ pub(super) struct View<'a> {
 }
 
 impl View<'_> {
-    /// The overlays, newest first.
+    /// Returns all overlays (layers of recent changes in memory), newest first.
     pub(super) fn overlays(&self) -> impl Iterator<Item = &Overlay> {
         self.unflushed_overlays().chain(self.flushed().map(|flushed| &*flushed.changes))
     }
@@ -294,13 +297,13 @@ impl View<'_> {
         }
     }
 
-    /// Whether an overlay has created or consumed the output.
+    /// Returns whether the recent in-memory changes have created or consumed the output.
     pub(super) fn has_changed(&self, id: &OutputId) -> bool {
         self.memory.current.unspent.contains_key(id) || self.recent_output_position(id).is_some()
     }
 
-    /// Looks up an output's position in the overlays. Returns `Some(None)` if an overlay consumed the output, and
-    /// `None` if no overlay changed it.
+    /// Looks up an output's log position and index in the recent in-memory changes. Returns `Some(None)` if those
+    /// changes consumed the output, and `None` if they do not mention it.
     pub(super) fn recent_output_position(&self, id: &OutputId) -> Option<Option<Place>> {
         let older = || self.overlays().skip(1).find_map(|overlay| overlay.unspent.get(id));
         Some(match self.memory.current.unspent.get(id).or_else(older)? {
@@ -334,13 +337,14 @@ impl View<'_> {
         Ok(found.filter(|((sequence, _), _)| *sequence >= self.history_start().sequence))
     }
 
-    /// The stored row of a transaction, of terms or of a note.
+    /// Reads the row with this id from the `Transactions` table on disk. The id may identify a transaction, a set of
+    /// terms or a note.
     pub(super) fn stored_row(&self, id: &[u8; 32]) -> Result<Option<Bytes>, StateFault> {
         if self.memory.stored_ids.may_contain(id) { self.store.get(Table::Transactions, id) } else { Ok(None) }
     }
 
-    /// Finds the terms that settled at or after the log position paired with them. Returns the smallest such terms id
-    /// and the transaction that settled it.
+    /// Checks whether any of the given terms have already settled. Each terms id is paired with the log position from
+    /// which to search. Returns the smallest settled id, and the transaction that settled it.
     fn find_first_settled(
         &self,
         terms: &[(TermsId, Sequence)],
@@ -364,7 +368,8 @@ impl View<'_> {
                 found.push((terms_id, since, Claim::read(&row)?));
             }
         }
-        // Ignore claims that are too old: whether their rows are still found varies between replicas.
+        // Ignore settlements that predate the reference retention period, because only some replicas may still have
+        // their rows.
         let references_start = self.references_retained_from().sequence;
         let counted = found.into_iter().filter(|(_, since, claim)| claim.sequence >= references_start.max(**since));
         let Some((terms_id, _, claim)) = counted.min_by_key(|(terms_id, ..)| **terms_id) else { return Ok(None) };
@@ -402,17 +407,18 @@ impl View<'_> {
         self.first_head_at_or_after(sequence.plus(1))?.map_or(Ok(None), |(_, number, _)| self.batch(number))
     }
 
-    /// A batch that is still in memory.
+    /// Returns the batch with this number if it is still in memory.
     pub(super) fn recent_batch(&self, number: u64) -> Option<Arc<BatchRecord>> {
         self.overlays().find_map(|overlay| overlay.batches.get(&number)).map(Arc::clone)
     }
 
-    /// A batch's record on disk.
+    /// Reads a batch's encoded record from disk.
     pub(super) fn batch_bytes(&self, number: u64) -> Result<Option<Bytes>, StateFault> {
         self.store.get(Table::Batches, &number.to_be_bytes())
     }
 
-    /// The log root at this size, if memory shows that a retained batch ended there.
+    /// Returns the Merkle root of the log at `size` without reading the disk. Returns `None` unless `size` is zero or
+    /// the end of a retained batch whose head is in memory.
     pub(super) fn recent_log_root(&self, size: Sequence) -> Option<Hash> {
         if size == Sequence::default() {
             return Some(ledger::merkle::empty_root());
@@ -426,13 +432,14 @@ impl View<'_> {
         found.map(|(_, root)| Hash::from_bytes(*root))
     }
 
-    /// The first batch after which the log has at least this size: log size, batch number, log root.
+    /// Finds the first retained batch whose head has a log size of at least `size`. Returns that log size, the batch
+    /// number and the Merkle root.
     pub(super) fn first_head_at_or_after(
         &self,
         size: Sequence,
     ) -> Result<Option<(Sequence, u64, [u8; 32])>, StateFault> {
         let history_start = self.history_start();
-        // the store has the oldest batches, so it is read first
+        // Search the disk before the in-memory changes, because the disk has the oldest batches.
         let from = codec::head_key(size, history_start.batch);
         if size <= self.in_memory_from()
             && let Some((key, root)) = self.store.scan(Table::Heads, &[], &from, 1)?.first()
@@ -483,7 +490,7 @@ impl View<'_> {
     }
 }
 
-/// The stored keys of a prefix, read in pages as they are needed.
+/// A cursor over the keys with a given prefix in the `Owners` table on disk. It reads one page at a time, on demand.
 struct StoredOwners<'a> {
     store: StoreReader<'a>,
     prefix: &'a [u8],
@@ -515,8 +522,8 @@ impl<'a> StoredOwners<'a> {
                 self.buffer.push_back(OwnerKey::from_bytes(key).ok_or(StateFault::UnreadableRow("owners"))?);
             }
             match rows.last() {
-                // double the page size each time, because another page is needed when many stored outputs are already
-                // consumed
+                // Double the size of the next page. Another page is needed when many of the stored outputs have since
+                // been consumed.
                 Some((last, _)) if full => {
                     self.from = [last.as_ref(), &[0]].concat();
                     self.page_rows = self.page_rows.saturating_mul(2);
@@ -527,7 +534,7 @@ impl<'a> StoredOwners<'a> {
         Ok(self.buffer.front().copied())
     }
 
-    /// Moves past a key. Returns whether it was stored.
+    /// Advances the cursor if `key` is its next key, and returns whether it advanced.
     fn skip(&mut self, key: &OwnerKey) -> bool {
         let is_stored = self.buffer.front() == Some(key);
         if is_stored {
@@ -559,7 +566,7 @@ impl LedgerView for View<'_> {
         if recent.is_some() {
             return Ok(recent);
         }
-        // the scan needs no limit, because a group of 256 outputs has at most 256 rows
+        // Scan without a row limit, because the key prefix covers only 256 outputs and therefore at most 256 rows.
         let group = SpentKey::new(sequence, origin.index, Sequence::default()).prefix();
         for (_, value) in self.store.scan(Table::Spent, &group, &[], usize::MAX).map_err(view_fault)?.iter() {
             let row = codec::read_spent(value, SpentOutputRef::new(origin.index, id));
@@ -581,8 +588,8 @@ impl LedgerView for View<'_> {
             .ok_or_else(|| view_fault(StateFault::UnreadableRow("transactions (outcome)")))
     }
 
-    /// Returns false if the transaction cannot have been sequenced. A new transaction usually expires later than every
-    /// transaction that has left memory, which avoids a disk read.
+    /// Returns `false` if the transaction cannot have been sequenced. This usually saves a disk read for a new
+    /// transaction, whose expiry is later than that of every transaction stored only on disk.
     fn may_have_outcome(&self, id: &TransactionId, valid_until: LogTime) -> bool {
         self.overlays().all(|overlay| valid_until <= overlay.earlier_valid_until_max)
             || self.overlays().any(|overlay| overlay.transactions.contains_key(id))

@@ -5,11 +5,11 @@ use ledger::view::LiveOutput;
 
 use super::codec::OwnerKey;
 
-/// The creation or consumption of an output, as recorded in an overlay.
+/// The creation or consumption of an output, held in memory until the next flush.
 #[derive(Debug, Clone)]
 pub(super) enum UnspentChange {
     Created(Box<LiveOutput>),
-    /// The output is in an older layer and was consumed. Holds its key in the table of owners.
+    /// An output that was created before this overlay has been consumed. The value is its key in the `Owners` table.
     Consumed(Box<OwnerKey>),
 }
 
@@ -22,7 +22,7 @@ impl UnspentChange {
         }
     }
 
-    /// The output, if it is an allocation created in this overlay.
+    /// Returns the output if this change created an allocation.
     pub(super) fn new_allocation(&self) -> Option<&LiveOutput> {
         match self {
             Self::Created(output) if matches!(output.contract, Contract::Allocation(_)) => Some(output),

@@ -20,7 +20,7 @@ const CERTIFICATES_MAX: usize = 256;
 pub(super) struct VerifiedCertificates(Mutex<VecDeque<Certificate>>);
 
 impl VerifiedCertificates {
-    /// Removes from the cache, and returns, those of `certificates` that it contains.
+    /// Returns the given certificates that are in the cache, and removes them from the cache.
     pub(super) fn take(&self, certificates: &[Certificate]) -> Vec<Certificate> {
         let mut cached = self.0.lock();
         let take = |certificate| {

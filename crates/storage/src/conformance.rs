@@ -52,7 +52,7 @@ async fn append(log: &Arc<dyn LogEngine>, batch: LogBatch) {
     log.append(batch).await.expect("the append is in order and the disk works");
 }
 
-/// The entries as text, for comparison.
+/// Reads all log entries as (index, text) pairs, for use in assertions.
 fn entries(log: &Arc<dyn LogEngine>) -> Vec<(u64, String)> {
     let found = log.read(0..u64::MAX, usize::MAX).expect("the log is readable");
     found.into_iter().map(|(index, record)| (index, String::from_utf8_lossy(&record).into_owned())).collect()
@@ -66,7 +66,7 @@ fn bounds(log: &Arc<dyn LogEngine>) -> Option<(u64, u64)> {
     log.bounds().expect("the log is readable")
 }
 
-/// A new log holds nothing.
+/// Checks that a new log has no entries and no metadata.
 pub async fn log_starts_empty(open: OpenLog<'_>) {
     let log = open("log-empty");
     assert_eq!(bounds(&log), None);
@@ -108,7 +108,8 @@ pub async fn log_batches_apply_in_call_order(open: OpenLog<'_>) {
     assert!((1..=200).contains(&metrics.syncs), "{metrics:?}");
 }
 
-/// Reads return the existing records of a range and stop at the byte limit, but only after the first record.
+/// Checks that a read returns the existing records in its range and stops at the byte limit, but always includes the
+/// first record.
 pub async fn log_reads_stop_at_their_bounds(open: OpenLog<'_>) {
     let log = open("log-read");
     append(&log, (10..20).fold(LogBatch::new(), |batch, index| batch.put(index, vec![0; 100]))).await;
@@ -178,7 +179,7 @@ pub async fn log_batches_apply_in_order_and_atomically(open: OpenLog<'_>) {
     assert_eq!(log.meta(MetaKey::Vote).expect("metadata is readable"), Some(Bytes::from_static(b"second")));
 }
 
-/// An entry that does not follow the last one is refused. Other batches in the queue are not affected.
+/// Checks that an entry with a non-consecutive index is refused, without affecting other queued batches.
 pub async fn log_refuses_holes(open: OpenLog<'_>) {
     let log = open("log-holes");
     append(&log, LogBatch::new().put(1, "a")).await;
@@ -205,7 +206,7 @@ pub async fn log_finishes_queued_batches_when_dropped(open: OpenLog<'_>) {
     assert_eq!(bounds(&open("log-drop")), Some((0, 49)));
 }
 
-/// Accepts strings and arrays as keys and values.
+/// A wrapper around [`KvChanges`] that lets tests pass strings and arrays as keys and values.
 struct RowWriter<'a>(&'a mut dyn KvChanges);
 
 impl RowWriter<'_> {
@@ -237,7 +238,7 @@ fn keys(rows: Vec<(Bytes, Bytes)>) -> Vec<String> {
     rows.into_iter().map(|(key, _)| String::from_utf8_lossy(&key).into_owned()).collect()
 }
 
-/// Rows read back as written, singly and together. Tables are separate.
+/// Checks that `get` and `get_many` return rows as they were written, and that tables do not share rows.
 pub fn kv_rows_are_found_as_written(open: OpenKv<'_>) {
     let kv = open("kv-rows");
     write(&kv, |batch| {
@@ -256,7 +257,7 @@ pub fn kv_rows_are_found_as_written(open: OpenKv<'_>) {
     assert_eq!(value(&kv, Table::Live, "a"), None);
 }
 
-/// Scans return rows in key order, with a prefix, from a given key on, up to a limit.
+/// Checks that a scan returns rows in key order, and respects its prefix, start key and row limit.
 pub fn kv_scans_are_ordered_and_bounded(open: OpenKv<'_>) {
     let kv = open("kv-scan");
     write(&kv, |batch| {
@@ -276,7 +277,8 @@ pub fn kv_scans_are_ordered_and_bounded(open: OpenKv<'_>) {
     assert_eq!(scan("b", "", 0), [""; 0]);
 }
 
-/// Within one write the later operation wins, and the write is complete in all tables after reopening.
+/// Checks that the last change to a key wins within one write, and that a write to several tables is complete after the
+/// store is reopened.
 pub fn kv_writes_are_atomic_over_tables(open: OpenKv<'_>) {
     let kv = open("kv-atomic");
     write(&kv, |batch| {
@@ -294,7 +296,7 @@ pub fn kv_writes_are_atomic_over_tables(open: OpenKv<'_>) {
     assert_eq!(value(&kv, Table::Meta, "gone"), None);
 }
 
-/// Cache files are read as they were written, until they are removed.
+/// Checks that a cache file retains its content when the store is reopened, until the file is removed.
 pub fn kv_cache_files_survive_reopening(open: OpenKv<'_>) {
     for (offset, bytes) in [(0, b"abc"), (2, b"def")] {
         open("kv-cache").write_cache_file("file", offset, bytes).expect("the disk works");
@@ -339,7 +341,8 @@ pub fn kv_snapshot_is_frozen(open: OpenKv<'_>) {
     assert_eq!(value(&copy, Table::Live, "after"), None);
 }
 
-/// Detached tables and their store do not see each other's writes, until the tables are installed.
+/// Checks that tables created by [`KvStore::detach`] are isolated from the store's writes and vice versa, and that
+/// installing them replaces the store's content.
 pub fn kv_detaches_tables(open: OpenKv<'_>) {
     let kv = open("kv-detached");
     let put = |key: &'static str| write(&kv, |batch| _ = batch.put(Table::Live, key, "1"));
@@ -487,7 +490,8 @@ fn restore(kv: &Arc<dyn KvStore>, snapshot: &dyn SnapshotSource) {
     sink.finish().expect("the files are what the manifest says");
 }
 
-/// Copies all files in pieces, the last piece of each file first.
+/// Copies all of the snapshot's files to `sink` in chunks. Each file's last chunk is sent first, to test out-of-order
+/// delivery.
 fn copy_files(sink: &mut dyn crate::SnapshotSink, snapshot: &dyn SnapshotSource) {
     const PIECE_BYTES: u16 = 1_000;
     for file in snapshot.manifest().files() {

@@ -1,8 +1,9 @@
 //! Exclusive ownership of a data directory: locks the directory and checks its format and node identity.
 //!
-//! Files: `LOCK_FILE` (held while open), `IDENTITY_FILE` (opaque bytes given at creation), `FORMAT_FILE` (name and version; written
-//! last, so a directory without it was never completed). Names with `.partial` are unfinished work of a process that
-//! died. They are removed at the next start.
+//! The directory contains `LOCK_FILE` (locked while the directory is open), `IDENTITY_FILE` (opaque bytes given at
+//! creation) and `FORMAT_FILE` (format name and version). `FORMAT_FILE` is written last, so a directory without it was
+//! never fully initialised. Names that contain `.partial` are incomplete files left by a crash, and are removed at the
+//! next start.
 
 use std::time::{Duration, Instant};
 use std::{
@@ -23,13 +24,13 @@ use crate::pacing::PacedDeletion;
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Marks names of unfinished files and directories.
+/// The name suffix of files and directories that are not completely written yet.
 pub(crate) const PARTIAL_SUFFIX: &str = ".partial";
 const LOCK_FILE: &str = "LOCK";
 const IDENTITY_FILE: &str = "IDENTITY";
 const FORMAT_FILE: &str = "FORMAT";
 
-/// A claimed data directory. Dropping it releases the lock.
+/// A data directory that this process has locked for exclusive use. Dropping the value releases the lock.
 #[derive(Debug)]
 pub(crate) struct Directory {
     path: PathBuf,
@@ -65,7 +66,8 @@ impl Directory {
         })
     }
 
-    /// Marks a new directory as complete. From then on, a missing file is a fault.
+    /// Marks a new directory as fully initialised by writing its format file. From then on, a missing file is reported
+    /// as a fault.
     pub(crate) fn mark_initialised(&mut self) -> Result<(), StorageFault> {
         if self.is_fresh {
             replace_file(&self.path.join(FORMAT_FILE), self.format.as_bytes())?;
@@ -74,13 +76,14 @@ impl Directory {
         Ok(())
     }
 
-    /// Checks the files that the next [`Self::claim`] requires. Describes each faulty file and its remedy.
+    /// Checks the format and identity files, which the next start requires. Returns a message with a remedy for each
+    /// faulty file.
     pub(crate) fn verify(&self) -> Vec<String> {
         let files = [(FORMAT_FILE, self.format.as_bytes()), (IDENTITY_FILE, self.identity.as_slice())];
         files.into_iter().filter_map(|(name, expected)| verify_file(&self.path.join(name), expected)).collect()
     }
 
-    /// Whether the directory has never been completed.
+    /// Returns whether the directory is new, or its initialisation never finished.
     pub(crate) fn is_fresh(&self) -> bool {
         self.is_fresh
     }
@@ -93,7 +96,7 @@ impl Directory {
 /// Returns whether a log or a store was fully initialised in this directory. False for an empty mount point.
 #[must_use]
 pub fn is_created(path: &Path) -> bool {
-    // if the directory cannot be read, opening it reports why
+    // Treat an unreadable directory as initialised, so that the attempt to open it reports the error.
     path.join(FORMAT_FILE).try_exists().unwrap_or(true)
 }
 
@@ -102,7 +105,8 @@ pub fn stored_identity(path: &Path) -> Result<Option<Vec<u8>>, StorageFault> {
     read_optional(&path.join(IDENTITY_FILE))
 }
 
-/// Compares a small file on the disk with its expected content.
+/// Checks that a small file has the `expected` content. If it does not, returns a message that describes the problem
+/// and its remedy.
 pub(crate) fn verify_file(file: &Path, expected: &[u8]) -> Option<String> {
     let cause = match crate::uncached::read(file, 0, expected.len() + 1) {
         Ok(found) if found == expected => return None,
@@ -124,7 +128,7 @@ pub(crate) fn supports_direct_io(path: &Path) -> bool {
     let flags = OFlags::DIRECT.bits().cast_signed();
     let name = path.with_file_name(format!("DIRECT{PARTIAL_SUFFIX}"));
     let opened = OpenOptions::new().create(true).truncate(false).write(true).custom_flags(flags).open(&name);
-    // a file that cannot be removed now is removed at the next start
+    // Ignore a failure to remove the probe file, because the next start removes it.
     drop(fs::remove_file(&name));
     opened.is_ok()
 }
@@ -158,7 +162,7 @@ fn lock(path: &Path) -> Result<File, StorageFault> {
     Ok(file)
 }
 
-/// A directory without `FORMAT_FILE` may contain only what an interrupted creation leaves behind.
+/// Fails if an uninitialised directory contains any file that an interrupted initialisation would not have created.
 fn refuse_foreign_files(path: &Path, format: &'static str) -> Result<(), StorageFault> {
     let known_names = [LOCK_FILE, IDENTITY_FILE, "CURRENT_LEDGER", "ledger-1", "segments", "snapshots", "lost+found"];
     match list_names(path)?.into_iter().find(|name| !known_names.contains(&name.as_str())) {
@@ -185,8 +189,8 @@ fn check_identity(path: &Path, identity: &[u8], is_fresh: bool) -> Result<(), St
     }
 }
 
-/// Creates a directory and its missing parents, and syncs the name of each. Synced files are lost in a crash if the
-/// name of their directory is not on disk.
+/// Creates a directory and its missing parents, and syncs the parent of each new directory. Otherwise a crash could
+/// lose the directory, including files in it that were synced.
 pub(crate) fn create(path: &Path) -> Result<(), StorageFault> {
     if path.is_dir() {
         return Ok(());
@@ -197,14 +201,15 @@ pub(crate) fn create(path: &Path) -> Result<(), StorageFault> {
     };
     create(parent)?;
     match fs::create_dir(path) {
-        // another process created it first: nodes on one machine can share a parent directory
+        // Ignore the error if another process has just created the directory. Nodes on one machine can share a parent
+        // directory.
         Err(_) if path.is_dir() => {}
         created => created.map_err(|error| StorageFault::from_io(error, "creating the directory", path))?,
     }
     sync(parent)
 }
 
-/// Removes the unfinished work of a process that died.
+/// Removes the incomplete (`.partial`) files and directories that a crashed process left behind.
 pub(crate) fn discard_partial(path: &Path) -> Result<(), StorageFault> {
     for name in list_names(path)?.into_iter().filter(|name| name.contains(PARTIAL_SUFFIX)) {
         remove(&path.join(name))?;
@@ -212,7 +217,7 @@ pub(crate) fn discard_partial(path: &Path) -> Result<(), StorageFault> {
     Ok(())
 }
 
-/// Names in a directory, sorted.
+/// Returns the sorted names of a directory's entries.
 pub(crate) fn list_names(path: &Path) -> Result<BTreeSet<String>, StorageFault> {
     let io_fault = |error| StorageFault::from_io(error, "listing the directory", path);
     fs::read_dir(path)
@@ -262,7 +267,8 @@ pub(crate) fn sync_all(path: &Path) -> Result<(), StorageFault> {
     sync(path)
 }
 
-/// Bytes allocated below a directory. Files with several hard links count once.
+/// Returns the disk space allocated to all files under a directory, in bytes. A file with several hard links is counted
+/// once.
 pub(crate) fn disk_usage(path: &Path) -> Result<u64, StorageFault> {
     let mut seen = BTreeSet::new();
     let mut pending = vec![path.to_path_buf()];
@@ -270,7 +276,7 @@ pub(crate) fn disk_usage(path: &Path) -> Result<u64, StorageFault> {
     while let Some(next) = pending.pop() {
         let found = match fs::symlink_metadata(&next) {
             Ok(found) => found,
-            // RocksDB may delete files during the walk
+            // Skip a file that has disappeared, because RocksDB may delete files during the directory walk.
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             Err(error) => return Err(StorageFault::from_io(error, "reading a file's size", &next)),
         };

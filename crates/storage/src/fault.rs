@@ -11,7 +11,7 @@ use std::{
 
 use rustix::io::Errno;
 
-/// The end of every message about corruption.
+/// The advice to the operator that is appended to every corruption error message.
 const CORRUPTION_ADVICE: &str = "Corrupt tables can be repaired, but a corrupt log needs a new node under a new node id: see \
     docs/runbooks/corruption.md";
 
@@ -21,7 +21,7 @@ pub enum StorageFault {
     /// Stored bytes are not the bytes that were written.
     #[error("{subject} is corrupt ({location}): {detail}. {CORRUPTION_ADVICE}", location = .location.display())]
     Corruption {
-        /// The file, or its directory if the file is not known.
+        /// The corrupt file, or its directory if the file is not known.
         location: PathBuf,
         /// The item being read, for example `log entry 17`.
         subject: String,
@@ -102,14 +102,14 @@ pub enum StorageFault {
         location = .location.display()
     )]
     Io {
-        /// The file or directory.
+        /// The file or directory on which the operation failed.
         location: PathBuf,
         /// The operation that failed.
         action: &'static str,
         /// The error of the operating system or of RocksDB.
         source: Arc<dyn std::error::Error + Send + Sync>,
     },
-    /// An entry does not follow the last one. Nothing of its batch was written.
+    /// An entry's index does not directly follow the last index in the log. None of the entry's batch was written.
     #[error(
         "log entry {index} cannot be written to a log that holds {begin}..{end}, because entries must be consecutive. \
          This is a bug; please report it"
@@ -117,15 +117,15 @@ pub enum StorageFault {
     OutOfOrder {
         /// Index that was to be written.
         index: u64,
-        /// First index that the log holds, or the lowest it still accepts.
+        /// The first index in the log, or the lowest index that an empty log accepts.
         begin: u64,
         /// One past the last index that the log holds.
         end: u64,
     },
-    /// The received files differ from the manifest. The old content remains.
+    /// The received snapshot files do not match the snapshot's manifest. The store's existing content is unchanged.
     #[error("the received snapshot does not match its manifest: {detail}. Fetch the snapshot again")]
     SnapshotMismatch {
-        /// The file, and how it differs.
+        /// The name of the mismatched file, and how the file differs from the manifest.
         detail: String,
     },
     /// The engine was closed during a request. It is unknown whether the request was written.
@@ -156,7 +156,7 @@ impl StorageFault {
         matches!(self, Self::Corruption { .. } | Self::MissingEntry { .. })
     }
 
-    /// The cause without the general advice, for callers that know the remedy.
+    /// Returns the error message without the general advice on corruption, for callers that suggest their own remedy.
     pub fn cause(&self) -> String {
         if let Self::Corruption { location, subject, detail } = self {
             return format!("{subject} is corrupt ({}): {detail}", location.display());
@@ -215,8 +215,8 @@ impl StorageFault {
     }
 }
 
-/// The first fault of a writer. After it, nothing more is written: a sync that failed once may report success the
-/// next time although the data never reached the disk.
+/// Records a writer's first fault, so that all later writes fail too. Retrying would be unsafe, because after a failed
+/// sync, a later sync may report success although the data never reached the disk.
 #[derive(Debug, Default)]
 pub(crate) struct Poison(OnceLock<StorageFault>);
 

@@ -53,11 +53,12 @@ pub trait KvStore: Send + Sync + Debug + 'static {
     /// Makes all earlier writes durable.
     ///
     /// # Errors
-    /// As for [`KvStore::write`].
+    /// The disk fails. As with [`KvStore::write`], the failure is permanent.
     fn sync(&self) -> Result<(), StorageFault>;
 
-    /// Allows the store to drop these rows of a table at any time, until it is closed or restored. Until a row is dropped, reads
-    /// still find it. Replaces the table's earlier expiry.
+    /// Marks the rows of `table` that match `expiry` as expired, so that the store may drop them at any time. Reads
+    /// still find a row until it is dropped. The rule replaces the table's previous rule, and lasts until the store is
+    /// closed or restored.
     fn expire(&self, table: Table, expiry: RowExpiry) -> Result<(), StorageFault>;
 
     /// Creates a consistent and durable checkpoint of everything written so far, synced or not. The newest
@@ -66,7 +67,8 @@ pub trait KvStore: Send + Sync + Debug + 'static {
     /// is called as soon as later writes can no longer enter the checkpoint. Most of the time is spent after that, on
     /// making the checkpoint durable.
     ///
-    /// New files are verified. A corrupt one does not fail the call, but has the hash [`crate::FileEntry::CORRUPT`].
+    /// New files are verified. A corrupt file does not fail the call, but is listed in the manifest with the hash
+    /// [`crate::FileEntry::CORRUPT`].
     fn checkpoint(
         &self,
         label: Bytes,
@@ -84,7 +86,8 @@ pub trait KvStore: Send + Sync + Debug + 'static {
     /// during a write.
     fn detach(&self, content: DetachedContent<'_>) -> Result<Box<dyn DetachedTables>, StorageFault>;
 
-    /// Lists the tables' files and the newest snapshot for a scrub pass. A snapshot that fails verification is discarded.
+    /// Lists the table files and the newest snapshot for a scrub (a background integrity check). A snapshot that fails
+    /// verification is discarded.
     fn scrub_items(&self) -> Result<Vec<ScrubItem>, StorageFault>;
 
     /// Checks the small files that are read only when the store is opened. Describes each faulty file and its remedy.
@@ -125,30 +128,31 @@ pub trait KvStore: Send + Sync + Debug + 'static {
 
 /// The storage location of a [`KvStore`]. A volume can replace a store that is too corrupt to open. All calls block.
 pub trait KvVolume: Send + Sync + Debug + 'static {
-    /// Opens the store, and deletes a staged store that was never promoted.
+    /// Opens the store, and deletes any replacement store left by an unfinished repair.
     fn open(&self) -> Result<Arc<dyn KvStore>, StorageFault>;
 
     /// The readable checkpoints of the closed store, newest first.
     fn checkpoints(&self) -> Vec<Arc<dyn SnapshotSource>>;
 
-    /// Creates an empty store beside the closed store, replacing any earlier staged one.
+    /// Creates an empty replacement store in a staging area, discarding any store that was staged earlier. The current
+    /// store must be closed.
     fn stage(&self) -> Result<Arc<dyn KvStore>, StorageFault>;
 
-    /// Replaces the store with the staged store, atomically and durably. Both must be closed. The old tables and their
-    /// checkpoints stay in quarantine until the next call.
+    /// Atomically and durably replaces the store with the replacement from [`Self::create_staged_store`]. Both stores
+    /// must be closed. The old tables and their checkpoints are set aside until the next call.
     fn promote_staged(&self) -> Result<(), StorageFault>;
 
-    /// Reads a small record that is stored outside the tables, and so outlives them.
+    /// Reads the volume's metadata record, which is stored outside the tables so that it survives their replacement.
     fn read_record(&self) -> Result<Option<Vec<u8>>, StorageFault>;
 
-    /// Replaces the small record that is stored outside the tables, atomically and durably.
+    /// Atomically and durably replaces the volume's metadata record, which is stored outside the tables.
     fn write_record(&self, content: &[u8]) -> Result<(), StorageFault>;
 }
 
 /// The initial content of [`DetachedTables`].
 #[derive(Debug, Clone, Copy)]
 pub enum DetachedContent<'a> {
-    /// No rows.
+    /// The tables start empty.
     Empty,
     /// The store's current rows.
     Current,
@@ -173,27 +177,28 @@ pub trait DetachedTables: Send + Sync + Debug {
     fn install(self: Box<Self>) -> Result<(), StorageFault>;
 }
 
-/// The tables. Their names are part of the disk format.
+/// The tables of the key-value store. Their names ([`Self::name`]) are part of the disk format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Table {
     /// The unspent outputs, by id.
     Live,
     /// An index of the unspent outputs by owner.
     Owners,
-    /// The spender of each spent output, by creating and spending transaction.
+    /// The transaction that spent each spent output, keyed by the log positions of the creating and the spending
+    /// transaction.
     Spent,
-    /// The log position and outcome of each transaction, keyed by its id and by the ids of its notes and settled terms.
-    /// Also holds the last refund of each set of terms.
+    /// The log position and outcome of each transaction, by transaction id. The table also indexes settled terms, notes
+    /// (payment references and asset descriptions), and the last refund of each trade.
     Transactions,
-    /// Ordered batches with their outcomes.
+    /// The applied batches with their outcomes, by batch number.
     Batches,
-    /// Tiles of the Merkle log.
+    /// The hashes of the log's Merkle tree, grouped into fixed-size subtrees called tiles.
     Tiles,
     /// The Merkle root after each batch, by log size and batch number.
     Heads,
     /// Attestations of provers.
     Attestations,
-    /// Single values, the open proposals, and the descriptions of assets.
+    /// Ledger-wide metadata and small collections, such as the open proposals and the asset descriptions.
     Meta,
 }
 
@@ -211,7 +216,7 @@ impl Table {
         Self::Meta,
     ];
 
-    /// The name on disk.
+    /// Returns the table's name on disk.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -261,17 +266,17 @@ impl Debug for RowExpiry {
 pub struct WriteOptions<'a> {
     /// Expected size of all keys and values, in bytes.
     pub estimated_bytes: usize,
-    /// Called between the parts of a large write. The callback may sleep to yield the CPU if no caller is waiting for
-    /// the write.
+    /// A callback that runs between the chunks of a large write. It may sleep to yield the CPU if no caller is waiting
+    /// for the write.
     pub pause: &'a dyn Fn(WrittenPart),
 }
 
-/// A part of a large write that has just been written.
+/// The progress of a large write, reported after each chunk of rows.
 #[derive(Debug, Clone, Copy)]
 pub struct WrittenPart {
-    /// Duration of this part.
+    /// The time taken to write the latest chunk of rows.
     pub duration: Duration,
-    /// Size of all keys and values so far, including this part, in bytes.
+    /// The total size of the keys and values written so far, in bytes.
     pub written_bytes: usize,
 }
 
@@ -282,7 +287,7 @@ impl Debug for WriteOptions<'_> {
 }
 
 impl Default for WriteOptions<'_> {
-    /// A small write, without pauses.
+    /// Returns the options for a small write that never pauses.
     fn default() -> Self {
         Self { estimated_bytes: 0, pause: &|_| {} }
     }

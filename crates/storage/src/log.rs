@@ -30,8 +30,8 @@ pub trait LogEngine: Send + Sync + Debug + 'static {
     /// The call itself blocks while the engine's queue is full, which slows down a caller that outruns its disk.
     fn append(&self, batch: LogBatch) -> BoxFuture<'static, Result<(), StorageFault>>;
 
-    /// Reads the durable records of the range, in order. Stops after the record with which the payloads reach
-    /// `bytes_max`, so the result has at least one record if the range has any.
+    /// Reads the durable records in `range`, in order. Stops after the record that brings the total payload to
+    /// `bytes_max`, so at least one record is returned if the range contains any.
     ///
     /// # Errors
     /// Fails if a record inside the log is corrupt or missing. The result never has gaps.
@@ -55,7 +55,7 @@ pub trait LogEngine: Send + Sync + Debug + 'static {
     /// Lists the durable data that a scrub (a background integrity check) verifies.
     fn scrub_items(&self) -> Vec<ScrubItem>;
 
-    /// Counters since the engine was opened.
+    /// Returns the write metrics accumulated since the log was opened.
     fn metrics(&self) -> LogMetrics;
 }
 
@@ -68,8 +68,8 @@ pub struct LogBatch {
 /// An operation that modifies the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LogOp {
-    /// Adds the entry that follows the last one. The first entry of an empty log may have any index that is not
-    /// purged.
+    /// Appends an entry at the next consecutive index. The first entry of an empty log may have any index that has not
+    /// been purged.
     Put {
         /// The log index of the entry.
         index: u64,
@@ -125,7 +125,7 @@ impl MetaKey {
 }
 
 impl LogBatch {
-    /// An empty batch. Appending it waits for everything queued before.
+    /// Creates an empty batch. Appending an empty batch waits until all earlier batches are durable.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -181,7 +181,7 @@ impl LogBatch {
 /// Counters of a log since it was opened.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LogMetrics {
-    /// Batches that became durable.
+    /// The number of batches that were made durable.
     pub batches: u64,
     /// The number of disk syncs. It can be lower than `batches`, because batches can share a sync.
     pub syncs: u64,

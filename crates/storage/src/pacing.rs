@@ -10,11 +10,12 @@ use std::path::Path;
 pub(crate) use self::compaction::{CompactionPace, PacedCompaction};
 pub(crate) use self::deletion::PacedDeletion;
 
-/// Pacing is disabled below this much free disk space, because both compaction and deletion free space.
+/// The free disk space below which compaction and file deletion are no longer throttled, because both reclaim space.
 const FREE_BYTES_MIN: u64 = 2 << 30;
 /// Refill period of RocksDB's rate limiter, in microseconds.
 const RATE_LIMIT_REFILL_US: i64 = 10_000;
-/// RocksDB's rate limiter serves compaction first once in this many refills, so that compaction is never starved.
+/// The fairness setting of RocksDB's rate limiter. Compaction is served before flushes in one of every ten refills, so
+/// that it never starves.
 const RATE_LIMIT_FAIRNESS: i32 = 10;
 
 /// Limits the write rate of the database in `path`, and keeps its writes out of the page cache.

@@ -8,35 +8,35 @@ use seams::saturating;
 
 const TAG_BYTES: usize = 8;
 const CHECKSUM_BYTES: usize = 4;
-/// Bytes that [`seal`] adds to a payload.
+/// The size of the index and checksum that [`seal`] adds to a payload, in bytes.
 pub const FRAME_BYTES: usize = TAG_BYTES + CHECKSUM_BYTES;
 
-/// Why [`unseal`] rejects stored bytes.
+/// The way in which a stored log record is corrupt, as detected by [`unseal`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RecordCorruption {
-    /// Too short to hold a frame.
+    /// The record is too short to contain its index and checksum.
     #[error("only {length} bytes are left of the record")]
     Short {
         /// The number of bytes that were read.
         length: usize,
     },
-    /// Checksum and content disagree.
+    /// The stored checksum does not match the record's content.
     #[error("stored checksum {stored:#010x}, computed {computed:#010x}")]
     Checksum {
-        /// Checksum in the frame.
+        /// The checksum that is stored in the record's header.
         stored: u32,
         /// The checksum computed from the bytes that were read.
         computed: u32,
     },
-    /// The record is intact but belongs to another index.
+    /// The record's checksum is valid, but its stored log index is not the expected index.
     #[error("found the record for index {found} instead")]
     Misplaced {
-        /// The index that is stored in the frame's tag.
+        /// The log index that is stored in the record's header.
         found: u64,
     },
 }
 
-/// Frames a payload. `tag` is the record's index.
+/// Returns `payload` prefixed with `tag`, which is the record's log index, and a checksum.
 #[must_use]
 pub fn seal(tag: u64, payload: &[u8]) -> Vec<u8> {
     let mut sealed = Vec::with_capacity(FRAME_BYTES.saturating_add(payload.len()));
@@ -44,19 +44,20 @@ pub fn seal(tag: u64, payload: &[u8]) -> Vec<u8> {
     sealed
 }
 
-/// Like [`seal`], but appends to a buffer.
+/// Appends `tag` (the record's log index), a checksum and `payload` to `buffer`, in the same format as [`seal`].
 pub fn seal_into(buffer: &mut Vec<u8>, tag: u64, payload: &[u8]) {
     buffer.extend_from_slice(&tag.to_be_bytes());
     buffer.extend_from_slice(&checksum(&tag.to_be_bytes(), payload).to_be_bytes());
     buffer.extend_from_slice(payload);
 }
 
-/// Length of the payload in a frame of this length, in bytes.
+/// Returns the payload length of a stored record, given its total length including the index and checksum.
 pub(crate) fn payload_bytes(sealed_bytes: u32) -> usize {
     saturating::to_usize(sealed_bytes).saturating_sub(FRAME_BYTES)
 }
 
-/// Returns the payload of a frame, if its checksum is valid and it has this tag.
+/// Verifies a stored record and returns its payload. The checksum must be valid, and the stored log index must equal
+/// `tag`.
 ///
 /// # Errors
 /// The frame is truncated, fails its checksum or has another tag.

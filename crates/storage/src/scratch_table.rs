@@ -36,8 +36,8 @@ pub struct ScratchTable {
     options: Options,
     cache: Cache,
     pace: CompactionPace,
-    /// The database, created when the first rows are added so that an empty table needs no disk. The tuple's field
-    /// sequence closes the database before its directory is removed.
+    /// The database, which is created when the first rows are added so that an empty table uses no disk space. `DB`
+    /// comes first in the tuple, so that it is closed before its directory is removed.
     database: OnceLock<(DB, PacedDeletion, ScratchDirectory)>,
 }
 
@@ -118,7 +118,8 @@ impl ScratchTable {
         let path = database.path().join("incoming");
         let mut file = SstFileWriter::create(&self.options);
         file.open(&path)?;
-        // this writer ignores the database's rate limit, and writes through the page cache
+        // Sync the file periodically through a second handle, because `SstFileWriter` ignores the database's rate limit
+        // and writes through the page cache.
         let (sync_handle, mut bytes) = (fs::File::open(&path)?, 0);
         for (key, value) in rows {
             file.put(key, value)?;
@@ -157,7 +158,7 @@ fn options(expiries: &Expiries, cache: &Cache) -> Options {
     options.set_block_based_table_factory(&filtered_blocks(cache, FILTER_BITS.into()));
     options.set_compaction_style(DBCompactionStyle::Universal);
     options.set_level_zero_file_num_compaction_trigger(COMPACTION_TRIGGER_RUNS);
-    // Rows consist mostly of hashes, which do not compress.
+    // Disable compression, because the rows consist mostly of hashes.
     options.set_compression_type(DBCompressionType::None);
     options.set_target_file_size_base(1 << 30);
     options.set_max_open_files(512);

@@ -21,12 +21,13 @@ pub enum DataKind {
 pub struct ScrubStep {
     /// The number of bytes that were read.
     pub bytes: u64,
-    /// Whether the item is finished. An item that the engine has deleted since it was listed finishes without an error.
+    /// Whether the item has been completely verified. This is also set, without an error, if the storage engine has
+    /// deleted the item in the meantime.
     pub is_last: bool,
 }
 
 impl ScrubStep {
-    /// The last step of an item, after reading this many bytes.
+    /// Creates the result of an item's final verification step, which read `bytes` bytes.
     #[must_use]
     pub const fn last(bytes: u64) -> Self {
         Self { bytes, is_last: true }
@@ -41,7 +42,8 @@ pub struct ScrubItem {
     pub name: String,
     /// The approximate size in bytes.
     pub bytes: u64,
-    /// Verifies the next part, about a megabyte. It blocks, and must not be called after an error or the last step.
+    /// A function that verifies about one more megabyte of the item on each call. It blocks, and must not be called
+    /// after an error or the last step.
     pub step: Box<dyn FnMut() -> Result<ScrubStep, StorageFault> + Send>,
 }
 

@@ -40,7 +40,7 @@ pub trait SnapshotSource: Send + Sync + Debug + 'static {
         false
     }
 
-    /// Writes all files to a sink, in pieces of this size.
+    /// Writes all of the snapshot's files to `sink`, in chunks of `piece_bytes` bytes.
     fn copy_to(&self, sink: &mut dyn SnapshotSink, piece_bytes: usize) -> Result<(), StorageFault> {
         for file in self.manifest().files() {
             for offset in (0..file.length().max(1)).step_by(piece_bytes) {
@@ -76,7 +76,7 @@ pub trait SnapshotSink: Send + Debug {
     fn finish(self: Box<Self>) -> Result<(), StorageFault>;
 }
 
-/// The label and the files of a snapshot, sorted by name.
+/// Describes a snapshot: an opaque label, and the list of files sorted by name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Manifest {
     label: Bytes,
@@ -92,8 +92,8 @@ pub struct FileEntry {
 }
 
 impl FileEntry {
-    /// Stands in for the hash of a file that was already corrupt when the snapshot was made. No content matches it, so every
-    /// reader rejects the snapshot.
+    /// The placeholder hash of a file that was already corrupt when the snapshot was created. No content has this hash,
+    /// so every reader rejects the snapshot.
     pub const CORRUPT: Hash = Hash::from_bytes([0; 32]);
 
     /// Creates an entry. Returns `None` unless `name` is a plain file name, to prevent path traversal.
@@ -131,7 +131,7 @@ impl Manifest {
         (distinct && files.len() <= FILES_MAX).then_some(Self { label, files })
     }
 
-    /// The opaque label given by the creator.
+    /// Returns the opaque label that the snapshot's creator supplied, which identifies the snapshot's log position.
     pub fn label(&self) -> &Bytes {
         &self.label
     }
@@ -153,12 +153,13 @@ impl Manifest {
         self.files.iter().map(FileEntry::length).fold(0, u64::saturating_add)
     }
 
-    /// BLAKE3 of the encoding, which identifies the snapshot's content.
+    /// Returns the BLAKE3 hash of the encoded manifest, which identifies the snapshot's content.
     pub fn digest(&self) -> Hash {
         blake3::hash(&self.encode())
     }
 
-    /// The canonical form: lines of text, so that an operator can check a snapshot with `b3sum`.
+    /// Encodes the manifest in its canonical form. The form is plain text, so that an operator can check a snapshot
+    /// with `b3sum`.
     pub fn encode(&self) -> Vec<u8> {
         let mut text = format!("{HEADER}\nlabel {}\n", hex::encode(&self.label));
         for FileEntry { name, length, hash } in &self.files {

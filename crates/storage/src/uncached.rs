@@ -13,7 +13,8 @@ use bytes::Bytes;
 use rustix::fs::OFlags;
 use seams::saturating;
 
-/// Offsets, lengths and addresses of direct I/O are multiples of this. Every disk in use supports it.
+/// The alignment that direct I/O requires for file offsets, lengths and buffer addresses. All current disks support
+/// this size.
 pub(crate) const BLOCK_BYTES: usize = 4096;
 
 /// Reads `length` bytes starting at `offset`, or fewer if the file ends first.
@@ -45,7 +46,8 @@ pub(crate) fn write(path: &Path, offset: u64, bytes: &[u8]) -> io::Result<()> {
         .open(path)
         .and_then(|file| file.write_all_at(&memory[aligned_start..], offset))
     {
-        // The write is not block-aligned, or the file system does not support direct I/O.
+        // Fall back to a buffered write, because the write is not block-aligned or the file system does not support
+        // direct I/O.
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
             OpenOptions::new().write(true).open(path)?.write_all_at(bytes, offset)
         }

@@ -46,14 +46,15 @@ impl AcceptedStream {
         Self { state: StreamState::Plain(stream), peer: PeerSlot::plain() }
     }
 
-    /// A connection that has to start with a TLS handshake. `None` if this side has no certificate to present.
+    /// Wraps a connection that must start with a TLS handshake. Returns `None` if this process has no certificate to
+    /// present.
     #[must_use]
     pub fn secured(stream: TcpStream, identity: &Identity, protocol: ApplicationProtocol) -> Option<Self> {
         let acceptor = TlsAcceptor::from(identity.server_config(protocol)?);
         Some(Self { state: StreamState::Handshaking(Box::new(acceptor.accept(stream))), peer: PeerSlot::secured() })
     }
 
-    /// The slot that the handshake fills with the peer's identity.
+    /// Returns a shared handle that holds the peer's identity once the TLS handshake has completed.
     #[must_use]
     pub fn peer(&self) -> PeerSlot {
         self.peer.clone()
@@ -109,7 +110,7 @@ impl AsyncWrite for AcceptedStream {
         match &mut self.state {
             StreamState::Plain(stream) => Pin::new(stream).poll_flush(context),
             StreamState::Secured(stream) => Pin::new(stream).poll_flush(context),
-            // before the handshake is complete, nothing was written
+            // There is nothing to flush, because no data is written before the handshake completes.
             StreamState::Handshaking(_) => Poll::Ready(Ok(())),
             StreamState::Failed => Poll::Ready(Err(handshake_error())),
         }
@@ -119,7 +120,7 @@ impl AsyncWrite for AcceptedStream {
         match &mut self.state {
             StreamState::Plain(stream) => Pin::new(stream).poll_shutdown(context),
             StreamState::Secured(stream) => Pin::new(stream).poll_shutdown(context),
-            // there is no TLS session to close; dropping the stream closes the socket
+            // Report success, because there is no TLS session to close. Dropping the stream closes the socket.
             StreamState::Handshaking(_) | StreamState::Failed => Poll::Ready(Ok(())),
         }
     }
@@ -139,7 +140,7 @@ impl AsyncWrite for AcceptedStream {
     fn is_write_vectored(&self) -> bool {
         match &self.state {
             StreamState::Plain(stream) => stream.is_write_vectored(),
-            // rustls supports vectored writes, too
+            // Report support for vectored writes on TLS connections, because rustls implements them.
             StreamState::Handshaking(_) | StreamState::Secured(_) | StreamState::Failed => true,
         }
     }

@@ -19,7 +19,7 @@ use webpki::EndEntityCert;
 use crate::files::{Files, OwnFiles};
 use crate::role::Role;
 
-/// Names of the CA's files in its directory.
+/// The file name of the CA's certificate within the CA directory.
 const CA_CERTIFICATE_FILE: &str = "ca.crt";
 const CA_KEY_FILE: &str = "ca.key";
 /// The validity period of a CA: ten years, which outlasts the hardware that it was created on. To rotate earlier,
@@ -31,7 +31,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 /// The number of bytes of the key's hash that a CA's name includes, so that different CAs have different names.
 const CA_NAME_HASH_BYTES: usize = 6;
 
-/// Names in the certificate of every server, for calls from its own machine.
+/// The loopback names that every server certificate includes, so that clients on the same machine can connect.
 pub const LOCAL_NAMES: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 /// Why a certificate cannot be issued.
@@ -45,10 +45,10 @@ pub enum AuthorityFault {
         /// The error that the operating system reported.
         source: io::Error,
     },
-    /// A name cannot be in a certificate, or a file does not hold a valid key.
+    /// A host name is not valid in a certificate, or a file does not contain a valid key.
     #[error("{step}: {source}")]
     Certificate {
-        /// The step that failed.
+        /// The operation that failed, such as "issuing a certificate".
         step: String,
         /// The error from the certificate library.
         source: rcgen::Error,
@@ -65,7 +65,7 @@ pub struct Authority {
 /// A certificate that was issued, and its files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IssuedCertificate {
-    /// The files that the certificate's owner needs.
+    /// The paths of the new certificate, its private key and the CA certificate.
     pub files: Files,
     /// The role in the certificate.
     pub role: Role,
@@ -122,8 +122,9 @@ impl Authority {
         Ok(destination)
     }
 
-    /// Issues a certificate with a new key, as `NAME.crt` and `NAME.key` in a directory. Replaces existing files, each of
-    /// them atomically. A server's certificate is valid for these names and for [`LOCAL_NAMES`].
+    /// Issues a certificate with a new key, and writes them to `NAME.crt` and `NAME.key` in a directory. Each existing
+    /// file is replaced atomically. A server's certificate is valid for the host names in `names` and for
+    /// [`LOCAL_NAMES`].
     ///
     /// # Errors
     /// If a name cannot be in a certificate, or a file cannot be written.

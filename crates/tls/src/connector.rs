@@ -27,7 +27,8 @@ use crate::material::grpc_only;
 use crate::resolver::strip_brackets;
 use crate::role::Role;
 
-/// A server that stays silent for this long is assumed to have accepted the certificate.
+/// How long to wait for the server's first bytes after the handshake. If the server sends nothing in this time, it is
+/// assumed to have accepted the client certificate.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An outgoing TLS connection.
@@ -53,7 +54,7 @@ pub enum ConnectFault {
     /// One side does not accept the other's certificate.
     #[error("{0}")]
     Certificate(String),
-    /// The server has another role than expected.
+    /// The server's certificate does not have the expected role.
     #[error("the server's certificate belongs to {}, not to {expected}: check the address", describe_role(*.found))]
     Role {
         /// The role in the server's certificate.
@@ -64,7 +65,7 @@ pub enum ConnectFault {
 }
 
 impl ConnectFault {
-    /// Whether a certificate is the cause, not the network.
+    /// Returns whether the connection failed because of a certificate or its role, rather than the network.
     #[must_use]
     pub const fn is_refusal(&self) -> bool {
         matches!(self, Self::Certificate(_) | Self::Role { .. })
@@ -84,7 +85,7 @@ pub fn find_connect_fault<'a>(fault: &'a (dyn Error + 'static)) -> Option<&'a Co
     None
 }
 
-/// The role that the server has to have.
+/// The role that a client requires in a server's TLS certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExpectedServerRole {
     /// No role is required, and only the certificate's host name is checked. Used for services outside the cluster.
@@ -125,7 +126,7 @@ impl fmt::Display for ExpectedServerRole {
 
 type ExpectedRoleSource = Arc<dyn Fn() -> ExpectedServerRole + Send + Sync>;
 
-/// Makes secured connections for gRPC. Clones share the role that was last found at the other end.
+/// Opens TLS connections for gRPC. All clones share the record of the most recently connected server's role.
 #[derive(Clone)]
 pub struct Connector {
     identity: Identity,
@@ -148,7 +149,8 @@ impl Connector {
         Self::new(identity, true, Arc::new(|| ExpectedServerRole::AnyNode))
     }
 
-    /// Connects to a service outside the cluster, whose certificate must contain the host name that is called.
+    /// Creates a connector for a service outside the cluster. The service's certificate must contain the dialled host
+    /// name.
     #[must_use]
     pub fn to_external_service(identity: Identity) -> Self {
         Self::new(identity, true, Arc::new(|| ExpectedServerRole::Any))
@@ -188,7 +190,8 @@ impl Connector {
         port: u16,
         limit: Duration,
     ) -> Result<(SecuredStream, DialledAddress), ConnectFault> {
-        // if the disk hangs, the certificates in memory are used
+        // Reload the certificate files with a timeout, so that the certificates already in memory are used if the disk
+        // hangs.
         drop(timeout(limit / 2, self.identity.refresh_off_runtime()).await);
         let (config, name) = (&grpc_only(&self.identity.client_config(self.verify_host_name)), &server_name(host)?);
         let has_certificate = self.identity.role().is_some();
@@ -229,7 +232,7 @@ fn server_name(host: &str) -> Result<ServerName<'static>, ConnectFault> {
         .map_err(|source| ConnectFault::Name { host: host.to_owned(), source })
 }
 
-/// Secures a connection, and returns it with the server's role.
+/// Performs the TLS handshake and checks the server's role. Returns the TLS stream and that role.
 async fn handshake(
     config: &Arc<rustls::ClientConfig>,
     name: &ServerName<'static>,
@@ -246,7 +249,7 @@ async fn handshake(
     Ok((stream, found))
 }
 
-/// Explains a failed handshake with `host` to the caller.
+/// Converts the error of a failed handshake with `host` into a [`ConnectFault`] with an actionable message.
 #[expect(clippy::wildcard_enum_match_arm, reason = "all other errors are reported with their own message")]
 fn explain_failure(fault: io::Error, host: &str) -> ConnectFault {
     let Some(inner) = fault.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) else {
@@ -263,7 +266,7 @@ fn explain_failure(fault: io::Error, host: &str) -> ConnectFault {
     ConnectFault::Certificate(message)
 }
 
-/// Why this side rejects the server's certificate.
+/// Returns a message that explains why this client rejected the server's certificate.
 #[expect(clippy::wildcard_enum_match_arm, reason = "all other errors are reported with their own message")]
 fn explain_server_certificate(reason: &CertificateError, host: &str) -> String {
     match reason {
@@ -290,7 +293,8 @@ fn explain_server_certificate(reason: &CertificateError, host: &str) -> String {
     }
 }
 
-/// Why the server rejects this side's certificate.
+/// Returns a message that explains a TLS alert from the server, which usually means that the client certificate was
+/// rejected.
 #[expect(clippy::wildcard_enum_match_arm, reason = "all other errors are reported with their own message")]
 fn explain_alert(reason: AlertDescription) -> String {
     match reason {

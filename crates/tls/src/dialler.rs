@@ -1,7 +1,8 @@
 //! Opens every outgoing connection, with or without TLS.
 //!
-//! A name's addresses are raced as in RFC 8305. An attempt includes the TLS handshake, so an address that now belongs to another
-//! server loses the race. The result of a pending lookup joins a race in progress. hyper's `HttpConnector` does neither.
+//! Connection attempts to a host's IP addresses are raced as in RFC 8305 (Happy Eyeballs). Unlike in hyper's
+//! `HttpConnector`, an attempt includes the TLS handshake, so an address that now belongs to another server loses the
+//! race, and addresses from a pending DNS lookup can join a race in progress.
 
 #[cfg(test)]
 mod tests;
@@ -28,10 +29,11 @@ use tower::service_fn;
 use crate::connector::{ConnectFault, Connector};
 use crate::resolver::{HostName, timeout_excluding_lookup, with_lookup_problem};
 
-/// The head start of each address over the next (the Connection Attempt Delay of RFC 8305).
+/// The delay between connection attempts to successive IP addresses (the Connection Attempt Delay of RFC 8305).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
-/// After all known addresses have failed, how long a pending lookup is awaited, measured from its start. Waiting longer
-/// would delay the failover from a dead server. The caller's next attempt uses a slower lookup's result.
+/// How long a connection attempt waits for a pending DNS lookup after all cached addresses have failed. The time is
+/// measured from the start of the lookup, and is short so that failover from a dead server is not delayed. A slower
+/// lookup is used by the next attempt.
 const LOOKUP_GRACE: Duration = Duration::from_millis(250);
 /// The connection timeout for callers that have a deadline of their own.
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -57,14 +59,14 @@ trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
 
 impl Dialler {
-    /// A dialler for the endpoint that was made from `address`. The timeout covers the TLS handshake, but not the first lookup of
-    /// the name. Do not set a connection timeout on the endpoint.
+    /// Creates a dialler for the gRPC endpoint at `address`. `timeout` covers the TCP connection and the TLS handshake,
+    /// but not the first DNS lookup. Do not also set a connection timeout on the endpoint.
     #[must_use]
     pub fn new(address: &str, tls: Option<Connector>, timeout: Duration) -> Self {
         Self { tls, timeout, is_unix_socket: address.starts_with("unix://"), last_dialled: Arc::default() }
     }
 
-    /// Connects now, and again whenever the connection is lost.
+    /// Creates a gRPC channel that connects immediately, and reconnects whenever the connection is lost.
     ///
     /// # Errors
     /// If the connection fails. [`crate::find_connect_fault`] extracts the cause.
@@ -76,7 +78,8 @@ impl Dialler {
         endpoint.connect_with_connector(service_fn(move |uri| dialler.clone().connect(uri))).await
     }
 
-    /// Connects on first use, and again whenever the connection is lost. Must be called on a tokio runtime.
+    /// Creates a gRPC channel that connects on first use, and reconnects whenever the connection is lost. Must be
+    /// called on a tokio runtime.
     #[must_use]
     pub fn lazy_channel(&self, endpoint: &Endpoint) -> Channel {
         if self.is_unix_socket {
@@ -92,17 +95,18 @@ impl Dialler {
         self.tls.as_ref()
     }
 
-    /// Moves the latest connection's IP address to the end of the order in which new connections try the host's
-    /// addresses.
+    /// Moves the most recently used IP address to the end of the host's address list, so that new connections try the
+    /// other addresses first.
     pub fn demote_address(&self) {
         if let Some(latest) = &*self.last_dialled.lock() {
             latest.name.demote(latest.address);
         }
     }
 
-    /// Returns whether the latest connection used a cached IP address to which the host name no longer resolves. Also
-    /// retries a failed lookup in the background, because the address may now belong to another server that would keep
-    /// the connection open.
+    /// Returns whether the latest connection used a cached IP address that DNS no longer lists for the host.
+    ///
+    /// Also retries a failed DNS lookup in the background. The old address may now belong to another server, in which
+    /// case the connection would never fail by itself.
     #[must_use]
     pub fn is_outdated(&self) -> bool {
         self.last_dialled.lock().as_ref().filter(|latest| latest.is_cached).is_some_and(|latest| {
@@ -172,7 +176,8 @@ pub(crate) async fn dial<T, F: Future<Output = Result<T, ConnectFault>>>(
     }
 }
 
-/// Returns the first attempt that succeeds. `failure` holds the most informative error so far, even if the race is cancelled.
+/// Races connection attempts to the host's IP addresses, and returns the first connection that succeeds. The most
+/// informative error so far is stored in `failure`, so that it is available even if this future is cancelled.
 async fn race_addresses<T, F: Future<Output = Result<T, ConnectFault>>>(
     name: Arc<HostName>,
     port: u16,
@@ -214,7 +219,8 @@ async fn race_addresses<T, F: Future<Output = Result<T, ConnectFault>>>(
                         let is_cached = is_cached || name.has_failed();
                         return Some((connection, DialledAddress { name: Arc::clone(&name), address, is_cached }));
                     }
-                    // The host name stopped resolving to this address during the attempt.
+                    // Discard the connection, because the host name stopped resolving to this address during the
+                    // attempt.
                     Ok(_) => {}
                     Err(fault) => *failure = failure.take().filter(ConnectFault::is_refusal).or(Some(fault)),
                 }

@@ -1,17 +1,18 @@
-//! When a certificate chain expires: at the earliest expiry of the leaf, its intermediate CAs and its root CA.
+//! Computes when a certificate chain expires, which is the earliest expiry among the leaf, its intermediate CAs and its
+//! root CA.
 //!
-//! rustls ignores the validity period of a root CA, but OpenSSL, Go and browsers enforce it, so it counts here.
+//! The root CA is included because OpenSSL, Go and browsers enforce its validity period, although rustls ignores it.
 
 use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
 
-/// The certificate of a chain that expires first.
+/// The expiry time of a certificate chain, and which of its certificates expires first.
 #[derive(Debug, Clone)]
 pub(crate) struct ChainExpiry {
     pub(crate) expires_at: UnixTime,
-    /// The certificate's subject if it belongs to a CA; `None` for the leaf.
+    /// The subject of the CA certificate that expires first, or `None` if the leaf certificate expires first.
     pub(crate) authority: Option<String>,
 }
 
@@ -32,7 +33,7 @@ impl ChainExpiry {
                 .filter(|root| Self::from_authority(root).is_none_or(|root| root.expires_at >= expiry.expires_at));
             let mut roots = RootCertStore::empty();
             roots.add_parsable_certificates(unexpired.cloned());
-            // a root may have expired before the leaf was issued
+            // Never verify at a time in the past, because a root may have expired before the leaf became valid.
             verifies(&roots, expiry.expires_at.max(UnixTime::now()))
         };
         let earlier = intermediates

@@ -41,7 +41,7 @@ pub enum TlsFault {
     /// The CA file contains a certificate that is not a valid CA certificate.
     #[error("the certificate in {path} is not a valid CA certificate: {why}")]
     Authority {
-        /// The file of the trusted authorities.
+        /// The file that contains the trusted CA certificates.
         path: PathBuf,
         /// The reason why the CA certificate is invalid.
         why: String,
@@ -72,7 +72,7 @@ pub enum TlsFault {
         /// The time from which the certificate is valid.
         from: String,
     },
-    /// Another CA issued the certificate.
+    /// The certificate was not issued by a trusted CA.
     #[error("the certificate {path} was not issued by the CA in {authority}: use a certificate from this CA")]
     Foreign {
         /// The file that holds the certificate.
@@ -88,7 +88,7 @@ pub enum TlsFault {
         /// The reason why the certificate cannot be used.
         why: String,
     },
-    /// The certificate is for another role than the process has.
+    /// The role in the certificate differs from this process's role.
     #[error(
         "the certificate {path} belongs to {}, but this process is {expected}: issue one with `seriatim cert issue`",
         describe_role(*.found)
@@ -103,12 +103,12 @@ pub enum TlsFault {
     },
 }
 
-/// A role as words for a message; "no role" for `None`.
+/// Formats a role for an error message. Returns "no role" for `None`.
 pub(crate) fn describe_role(role: Option<Role>) -> String {
     role.map_or_else(|| "no role".to_owned(), |role| role.to_string())
 }
 
-/// A time in RFC 3339 form.
+/// Formats a time as an RFC 3339 timestamp.
 pub(crate) fn format_time(time: UnixTime) -> String {
     let time = SystemTime::UNIX_EPOCH + Duration::from_secs(time.as_secs());
     humantime::format_rfc3339_seconds(time).to_string()

@@ -1,4 +1,4 @@
-//! Where certificates and keys are on disk.
+//! The file paths of TLS certificates and keys.
 
 use std::path::PathBuf;
 

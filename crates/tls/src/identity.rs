@@ -16,12 +16,13 @@ use crate::files::Files;
 use crate::material::{FileContents, TlsConfigs};
 use crate::role::Role;
 
-/// How often the files are checked: new files are in use within a second, and a check is only three short reads.
+/// How often the certificate files are checked for changes. A check takes only three short reads.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Warn of a certificate that expires within 14 days: enough time even if its owner is on holiday.
+/// How long before a certificate's expiry the warnings start. Two weeks leave enough time even if the operator is on
+/// holiday.
 const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 86_400);
-/// Repeat the warning once an hour (with one check per second).
+/// The number of certificate file checks between expiry warnings. At one check per second, the warning repeats hourly.
 const CHECKS_PER_WARNING: u64 = 3_600;
 
 /// The protocol that a server speaks.
@@ -29,7 +30,7 @@ const CHECKS_PER_WARNING: u64 = 3_600;
 pub enum ApplicationProtocol {
     /// gRPC, which needs HTTP/2.
     Grpc,
-    /// The JSON routes, over HTTP/1.1.
+    /// HTTP/1.1, which the JSON API uses.
     Http,
 }
 
@@ -46,10 +47,11 @@ struct IdentityInner {
     reloads_failed: AtomicU64,
 }
 
-/// The result of the last check of the files.
+/// The result of the last check of the certificate files for changes.
 struct FileCheck {
     active_contents: FileContents,
-    /// The content, or the read error, that was rejected last, so that each is reported only once.
+    /// The invalid file contents or the read error from the last failed reload, stored so that the same failure is
+    /// reported only once.
     last_failure: Option<ReloadFailure>,
 }
 
@@ -66,7 +68,7 @@ impl fmt::Debug for Identity {
 }
 
 impl Identity {
-    /// Loads the certificates of a process that serves in this role.
+    /// Loads the TLS identity of a server, whose certificate must have the given role.
     ///
     /// # Errors
     /// If the files are unusable; the message says what to do.
@@ -74,7 +76,7 @@ impl Identity {
         Self::load(files, Some(role))
     }
 
-    /// Loads the certificates of a process that only makes calls.
+    /// Loads the TLS identity of a client, which makes only outgoing connections.
     ///
     /// # Errors
     /// If the files are unusable; the message says what to do.
@@ -103,27 +105,29 @@ impl Identity {
         self.configs().role
     }
 
-    /// When this side's certificate expires, or a CA in its chain if that is earlier.
+    /// Returns the earliest expiry time among this process's certificate and the CAs in its chain, or `None` without a
+    /// certificate.
     #[must_use]
     pub fn expires(&self) -> Option<SystemTime> {
         let expires = self.configs().expires.as_ref()?.expires_at;
         Some(SystemTime::UNIX_EPOCH + Duration::from_secs(expires.as_secs()))
     }
 
-    /// The subject of the CA that determines [`Self::expires`]; `None` if this side's own certificate expires first.
+    /// Returns the subject of the CA certificate that expires first in the chain (see [`Self::expires`]), or `None` if
+    /// this process's own certificate expires first.
     #[must_use]
     pub fn expiring_authority(&self) -> Option<String> {
         self.configs().expires.as_ref()?.authority.clone()
     }
 
-    /// How many times changed files were activated, and how many times they were rejected.
+    /// Returns the number of successful certificate reloads and the number of failed reloads.
     #[must_use]
     pub fn reloads(&self) -> (u64, u64) {
         (self.0.reloads_succeeded.load(Ordering::Relaxed), self.0.reloads_failed.load(Ordering::Relaxed))
     }
 
-    /// Checks whether the files have changed, and uses the new content for new connections. Unusable files are reported once
-    /// and change nothing. Reads files, so do not call it on a thread that must not block.
+    /// Reloads the certificate files if they have changed, so that new connections use them. If the new files are
+    /// unusable, the error is reported once and the old certificates stay in use. This call blocks on file I/O.
     ///
     /// # Errors
     /// If the new files are unusable and that has not been reported yet.
@@ -173,7 +177,8 @@ impl Identity {
         Err(fault)
     }
 
-    /// Checks the files for ever, and warns when the certificate is about to expire.
+    /// Reloads the certificate files whenever they change, and logs a warning when the certificate is about to expire.
+    /// Never returns.
     pub async fn keep_fresh(self) {
         for check in 0_u64.. {
             if check % CHECKS_PER_WARNING == 0 {
@@ -201,10 +206,11 @@ impl Identity {
         }
     }
 
-    /// Checks the files once, on a thread that may block.
+    /// Reloads the certificate files if they have changed, using tokio's blocking thread pool.
     pub(crate) async fn refresh_off_runtime(&self) {
         let identity = self.clone();
-        // `refresh` has logged its error, and a join error means that the runtime is shutting down
+        // Ignore the result: `refresh` has already logged its error, and a join error means that the runtime is
+        // shutting down.
         drop(tokio::task::spawn_blocking(move || identity.refresh()).await);
     }
 

@@ -1,4 +1,4 @@
-//! Seeds of private keys, in files that only their owner can read.
+//! Reads and writes Ed25519 private key seeds, in files that other users must not be able to read.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -45,7 +45,7 @@ pub fn read_seed(path: &Path) -> Result<[u8; 32], KeyFault> {
     let mut seed = [0; 32];
     match hex::decode_to_slice(text.trim(), &mut seed) {
         Ok(()) => Ok(seed),
-        // drop the decoder's error: it quotes a part of the secret
+        // Discard the decoder's error, because its message would quote part of the secret key.
         Err(_secret) => Err(KeyFault::Malformed { path: path.to_owned() }),
     }
 }

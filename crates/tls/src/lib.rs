@@ -1,4 +1,4 @@
-//! Secured connections: both sides identify themselves by certificates of the cluster's own CA.
+//! Mutual TLS connections, in which both sides authenticate with certificates issued by the cluster's own CA.
 //!
 //! ```text
 //! Files ─► Identity (reloaded when the files change) ─► AcceptedStream: incoming connections, each with its Peer
@@ -47,6 +47,7 @@ pub use role::{Role, RoleSyntax};
 #[deprecated = "use `AcceptedStream`"]
 pub type Accepted = AcceptedStream;
 
-// The name in release 0.1.0. Not a deprecated type alias, because variants cannot be imported through one.
+// Re-export `ApplicationProtocol` under its name in release 0.1.0. A deprecated type alias would not work, because enum
+// variants cannot be imported through an alias.
 #[doc(hidden)]
 pub use ApplicationProtocol as Protocol;

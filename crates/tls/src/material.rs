@@ -1,4 +1,4 @@
-//! Certificates and keys from files, checked against each other, and the TLS configurations built from them.
+//! Loads and validates certificate and key files, and builds the rustls configurations from them.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use crate::role::Role;
 
 /// The end of the year 9999 in Unix seconds: no certificate is valid beyond it.
 const FAR_FUTURE: u64 = 253_402_300_799;
-/// ALPN identifiers of the two protocols.
+/// The ALPN identifier of HTTP/2, which gRPC requires.
 const ALPN_GRPC: &[u8] = b"h2";
 const ALPN_HTTP: &[u8] = b"http/1.1";
 
@@ -39,9 +39,9 @@ pub(crate) struct FileContents {
 
 /// The rustls configurations built from the files.
 pub(crate) struct TlsConfigs {
-    /// The role in this side's certificate.
+    /// The role in this process's certificate.
     pub(crate) role: Option<Role>,
-    /// When this side's certificate chain expires.
+    /// The expiry of this process's certificate chain, or `None` if it has no certificate.
     pub(crate) expires: Option<ChainExpiry>,
     /// The client configuration that also verifies the server's host name.
     pub(crate) client_by_host_name: Arc<ClientConfig>,
@@ -191,7 +191,8 @@ impl CertificateVerifier<'_> {
         if serves {
             self.verify(now, KeyUsage::server_auth()).map_err(fault)?;
         }
-        // only the verifier's error reveals when a certificate expires, so verify at a time that is certainly too late
+        // Find the expiry time by verifying the certificate at a date in the far future, because the library reveals
+        // that time only in its error.
         let end = UnixTime::since_unix_epoch(Duration::from_secs(FAR_FUTURE));
         match self.verify(end, KeyUsage::client_auth()) {
             Err(webpki::Error::CertExpired { not_after, .. }) => Ok(not_after),

@@ -16,9 +16,9 @@ pub enum Peer {
     Plain,
     /// The peer presented no certificate.
     Unknown,
-    /// The peer's certificate is from the cluster's CA but does not name exactly one valid role.
+    /// The peer's certificate was issued by the cluster's CA but does not contain exactly one valid role.
     WithoutRole,
-    /// The peer's certificate names this role.
+    /// The peer presented a certificate with the given role.
     Known(Role),
 }
 
@@ -31,7 +31,8 @@ impl Peer {
     }
 }
 
-/// Holds a connection's peer. The handshake fills it, so it is set before the first request.
+/// A write-once cell for the identity of a connection's peer. The TLS handshake sets the identity before the first
+/// request.
 #[derive(Debug, Clone)]
 pub struct PeerSlot(Slot);
 
@@ -57,16 +58,16 @@ impl PeerSlot {
         Self(Slot::Secured(Arc::new(OnceLock::new())))
     }
 
-    /// Stores the certificates presented in the handshake, the peer's own first.
+    /// Stores the peer's role and subject, taken from the first certificate that the peer presented in the handshake.
     pub(crate) fn record(&self, certificates: Option<&[CertificateDer<'_>]>) {
         if let Slot::Secured(slot) = &self.0 {
             let subject = certificates.and_then(<[_]>::first).and_then(subject_of);
-            // a connection has only one handshake, so the slot is still empty
+            // Ignore the result: a connection has only one handshake, so the credentials cannot have been set before.
             let _already_set = slot.set(PeerCredentials { peer: Peer::from_certificates(certificates), subject });
         }
     }
 
-    /// The peer. [`Peer::Unknown`] until the handshake is complete.
+    /// Returns the peer's identity, which is [`Peer::Unknown`] until the TLS handshake is complete.
     #[must_use]
     pub fn peer(&self) -> Peer {
         match &self.0 {
@@ -86,11 +87,11 @@ impl PeerSlot {
     }
 }
 
-/// The subject of a certificate, whose signature the caller has to verify.
+/// Returns a certificate's subject as text. Does not verify the certificate's signature.
 fn subject_of(certificate: &CertificateDer<'_>) -> Option<Arc<str>> {
     let certificate = EndEntityCert::try_from(certificate).ok()?;
     let subject = certificate.subject();
-    // the hex form of an unreadable subject still distinguishes it from others
+    // Fall back to hexadecimal if the subject cannot be parsed, so that different subjects remain distinguishable.
     let text = parse_subject(subject).map_or_else(|_unread| hex::encode(subject), |names| names.to_string());
     Some(text).filter(|text| !text.is_empty()).map(Arc::from)
 }

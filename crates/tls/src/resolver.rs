@@ -20,22 +20,23 @@ use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 use tonic::codegen::http::Uri;
 
-/// The limit on lookup threads: more than the members and validators of a large cluster.
+/// The maximum number of DNS lookup threads. The limit exceeds the number of members and validators in a large cluster.
 const THREADS_MAX: usize = 128;
-/// Beyond this many names, the unused name with the oldest lookup is evicted.
+/// The capacity of the host name cache. When the cache is full, the unused name with the oldest lookup is evicted.
 const NAMES_MAX: usize = 1_024;
-/// A result is reused for this long, so that retries do not flood the name server.
+/// How long a DNS lookup result is reused, so that retries do not flood the name server.
 const RESULT_TTL: Duration = Duration::from_millis(100);
-/// The pause between lookups of a name whose last lookup has failed, while a connection uses one of its old addresses.
+/// The pause before a failed DNS lookup is retried, while a connection still uses one of the host's old addresses.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long a lookup may take before the previous addresses are used (the Resolution Delay of RFC 8305).
 const RESOLUTION_DELAY: Duration = Duration::from_millis(50);
-/// A lookup that takes this long is reported. It is the shortest timeout that `resolv.conf` allows.
+/// A DNS lookup that takes at least this long is reported as slow. Equals the shortest timeout that `resolv.conf`
+/// allows.
 const SLOW_LOOKUP_THRESHOLD: Duration = Duration::from_secs(1);
-/// How long a slow or failed lookup is reported, unless another lookup follows.
+/// How long a slow or failed DNS lookup appears in diagnostics, unless a newer lookup replaces it.
 const PROBLEM_REPORT_PERIOD: Duration = Duration::from_secs(60);
-/// The maximum time by which a host's first lookup extends a timeout. By default, glibc tries three name servers twice,
-/// for 5 s each.
+/// The maximum time that is added to a timeout to allow for a host's first DNS lookup. By default, glibc tries three
+/// name servers twice, for 5 s each.
 const FIRST_LOOKUP_MAX: Duration = Duration::from_secs(30);
 
 static NAMES: Mutex<BTreeMap<String, Arc<HostName>>> = Mutex::new(BTreeMap::new());
@@ -43,11 +44,11 @@ static NAMES: Mutex<BTreeMap<String, Arc<HostName>>> = Mutex::new(BTreeMap::new(
 static NAMES_OWNER_PID: AtomicU32 = AtomicU32::new(0);
 static THREAD_PERMITS: Semaphore = Semaphore::const_new(THREADS_MAX);
 
-/// The addresses of a host, for libraries that open their own connections. If the lookup is slow or fails, these are the last
-/// known addresses.
+/// Resolves a host to its IP addresses, for libraries that open their own connections. Returns the last known addresses
+/// if the DNS lookup is slow or fails.
 ///
 /// # Errors
-/// If the lookup fails and none has ever succeeded.
+/// Fails if this lookup fails and no earlier lookup of the host has succeeded.
 pub async fn resolve(host: &str) -> io::Result<Vec<IpAddr>> {
     let name = HostName::get_or_insert(host);
     Ok(name.resolve().await?.iter().map(SocketAddr::ip).collect())
@@ -61,16 +62,18 @@ pub async fn prefetch(address: &str) {
     }
 }
 
-/// How much of the past `period` was spent on the first lookup of an address's host. Starts no lookup.
+/// Returns how much time the first DNS lookup of the host in `address` took up during the last `period`. Does not start
+/// a lookup.
 #[must_use]
 pub fn lookup_delay(address: &str, period: Duration) -> Duration {
     cached_host(address).map_or(Duration::ZERO, |name| name.state.borrow().first_lookup_within(period))
 }
 
-/// Like [`timeout`], but the first lookup of the address's host does not count. Starts no lookup.
+/// Runs `future` with a [`timeout`] that excludes the time spent on the first DNS lookup of the host in `address`. Does
+/// not start a lookup.
 ///
 /// # Errors
-/// If the time runs out.
+/// Fails if the timeout expires.
 pub async fn timeout_excluding_lookup<F: Future>(
     address: &str,
     limit: Duration,
@@ -103,7 +106,8 @@ fn names() -> MutexGuard<'static, BTreeMap<String, Arc<HostName>>> {
     let mut names = NAMES.lock();
     let process = std::process::id();
     if NAMES_OWNER_PID.swap(process, Ordering::Relaxed) != process {
-        // A forked child has none of its parent's threads, so inherited lookups would never finish.
+        // Discard the cache after a fork. The child has none of its parent's threads, so inherited lookups would never
+        // finish.
         std::mem::forget(std::mem::take(&mut *names));
     }
     names
@@ -134,7 +138,7 @@ pub(crate) struct HostName {
 
 #[derive(Debug, Default)]
 struct NameState {
-    /// The result of the last successful lookup. The ports are 0.
+    /// The addresses from the last successful DNS lookup, each with port 0.
     addresses: Vec<SocketAddr>,
     /// Addresses that have failed, with their ports. The most recent failure is last.
     demoted: Vec<SocketAddr>,
@@ -193,7 +197,8 @@ impl HostName {
         name
     }
 
-    /// Starts a lookup, and waits for it: briefly if there are earlier addresses, and otherwise until it finishes.
+    /// Starts a DNS lookup and returns the host's addresses. Waits only briefly if addresses are already cached, and
+    /// otherwise waits until the lookup finishes.
     pub(crate) async fn resolve(self: &Arc<Self>) -> io::Result<Vec<SocketAddr>> {
         self.start_lookup();
         let is_known = !self.state.borrow().addresses.is_empty();
@@ -219,7 +224,7 @@ impl HostName {
         self.state.borrow().latest_lookup.as_ref().is_some_and(|latest| latest.error.is_some())
     }
 
-    /// Starts another lookup if the last one has failed and the pause is over.
+    /// Starts a new DNS lookup if the last lookup failed at least [`RETRY_PAUSE`] ago.
     pub(crate) fn retry_failed_lookup(self: &Arc<Self>) {
         let is_due = |latest: &FinishedLookup| latest.error.is_some() && latest.age() >= RETRY_PAUSE;
         let must_retry = self.state.borrow().latest_lookup.as_ref().is_some_and(is_due);
@@ -232,7 +237,7 @@ impl HostName {
         drop(self.state.subscribe().wait_for(|state| state.pending_since.is_none()).await);
     }
 
-    /// Waits until the pending lookup has finished or has reached this age.
+    /// Waits until the pending DNS lookup finishes or has been running for `age`.
     pub(crate) async fn wait_for_lookup_up_to(&self, age: Duration) {
         let remaining = self.state.borrow().pending_since.and_then(|started| age.checked_sub(started.elapsed()));
         if let Some(remaining) = remaining {
@@ -266,7 +271,7 @@ impl HostName {
         });
     }
 
-    /// Reverses [`Self::demote`].
+    /// Reverses [`Self::demote`], so that connections no longer try `address` last.
     pub(crate) fn restore(&self, address: SocketAddr) {
         self.state.send_modify(|state| state.demoted.retain(|demoted| *demoted != address));
     }

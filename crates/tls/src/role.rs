@@ -1,4 +1,4 @@
-//! The role of a certificate's owner: a URI among the certificate's alternative names.
+//! The role of a certificate's owner, which is encoded as a URI in the certificate's subject alternative names.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,19 +9,19 @@ use webpki::EndEntityCert;
 /// The role of a process or a person in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
-    /// The node with this id.
+    /// A cluster node, identified by its node id.
     Node(u64),
-    /// Checks bundles and signs certificates for them.
+    /// A validator, which checks bundles and signs validator certificates for them.
     Validator,
-    /// Reads evidence and submits attestations.
+    /// A prover, which reads the evidence for each batch and submits attestations.
     Prover,
     /// A person who inspects and administers the cluster.
     Operator,
     /// A program or person that submits transactions and reads the ledger.
     Client,
-    /// Serves JSON to a firm's own systems. To nodes, it is a client.
+    /// A desk, which serves a JSON API to a firm's own systems. Nodes treat a desk as a client.
     Desk,
-    /// Reads everything on a private ledger, and changes nothing.
+    /// An auditor, who has read-only access to all data on a private ledger.
     Auditor,
 }
 
@@ -60,8 +60,8 @@ impl Role {
         matches!(self, Self::Node(_) | Self::Validator | Self::Prover | Self::Desk)
     }
 
-    /// The role in a certificate, whose signature the caller has to verify. `None` if the certificate names no role, an
-    /// unknown one, or several.
+    /// Returns the role in a certificate, or `None` unless the certificate contains exactly one role and that role is
+    /// valid. The caller must verify the certificate's signature.
     #[must_use]
     pub fn of_certificate(certificate: &CertificateDer<'_>) -> Option<Self> {
         let certificate = EndEntityCert::try_from(certificate).ok()?;
@@ -81,7 +81,8 @@ impl FromStr for Role {
     fn from_str(text: &str) -> Result<Self, RoleSyntax> {
         let role = match text.split_once('/') {
             Some(("node", name)) => {
-                // Issuers such as cert-manager's CSI driver know only the pod's name, which ends in the node id.
+                // Also accept a pod name that ends in the node id, because issuers such as cert-manager's CSI driver
+                // know only the pod name.
                 let is_pod =
                     |pod: &str| pod.starts_with(|first: char| first.is_ascii_lowercase()) && !pod.contains('/');
                 let node_id = name.rsplit_once('-').filter(|(pod, _)| is_pod(pod)).map_or(name, |(_, node_id)| node_id);

@@ -1,5 +1,5 @@
-//! Checkpoints of replays that have an archive. They are streamed in frames, so that memory use does not grow with the
-//! archive.
+//! Reads and writes checkpoints of replays that have moved history to an on-disk archive. These checkpoints are
+//! streamed in frames, so that memory use does not grow with the archive.
 //!
 //! After [`COMPLETE_MAGIC`], each frame consists of its length (8 bytes, little-endian), its content, and a hash of the
 //! previous hash and the content. The first frame holds the in-memory state, the following frames hold lists of facts,
@@ -59,7 +59,7 @@ impl InMemoryCheckpoint {
         if self.needs_archive { [PARTIAL_MAGIC.as_slice(), &bytes].concat() } else { bytes }
     }
 
-    /// The inverse of [`Self::to_bytes`].
+    /// Decodes a checkpoint that was encoded by [`Self::to_bytes`].
     ///
     /// # Errors
     /// The bytes are not a valid in-memory checkpoint.
@@ -82,7 +82,7 @@ impl InMemoryCheckpoint {
         Ok(self.checkpoint.restore(cluster, seed)?.attach_archive(archive, recent_rows, self.needs_archive))
     }
 
-    /// Writes a complete checkpoint, including the facts in `archive`.
+    /// Writes a complete checkpoint to `out`: the in-memory state, followed by the history records in `archive`.
     ///
     /// # Errors
     /// If the archive or the writer fails.
@@ -115,7 +115,8 @@ pub fn write(replay: &Replay, mut out: impl Write) -> io::Result<()> {
     }
 }
 
-/// Reads a complete checkpoint, and loads its archived facts into `archive`, which must be empty.
+/// Reads a complete checkpoint, and returns its in-memory state. The checkpoint's older history records are loaded into
+/// `archive`, which must be empty.
 ///
 /// # Errors
 /// The reader or the archive fails. If the checkpoint is invalid, the error wraps a [`CopyFault`].
@@ -151,7 +152,8 @@ pub(super) fn parse(
     }
 }
 
-/// The hash of all frames so far.
+/// A running hash over all checkpoint frames read or written so far, which detects corrupt, missing and reordered
+/// frames.
 #[derive(Default)]
 struct FrameChain([u8; 32]);
 

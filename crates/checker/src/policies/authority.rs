@@ -12,13 +12,14 @@ use ledger::policy::{
 
 use super::BatchTime;
 
-/// The permitted recovery delays in milliseconds: one second to 365 days.
+/// The permitted range for a policy's key recovery delay, in milliseconds: one second to 365 days.
 const RECOVERY_DELAY_RANGE_MS: RangeInclusive<u64> = 1_000..=31_536_000_000;
 
 /// The result of checking a policy rule. The error describes the rule that was broken.
 type RuleResult = Result<(), &'static str>;
 
-/// Whether a policy has reachable thresholds and usable keys, and stays within the limits.
+/// Returns whether a signing policy is valid: each quorum has enough keys to meet its threshold, every key is valid,
+/// and the key counts and recovery delay are within their limits.
 pub(crate) fn is_valid(policy: &Policy) -> bool {
     let is_reachable = |quorum: &Quorum| quorum.threshold > 0 && usize::from(quorum.threshold) <= quorum.keys.len();
     quorums(policy).all(|quorum| is_reachable(quorum) && quorum.keys.len() <= KEYS_MAX)
@@ -66,8 +67,8 @@ pub(super) fn check_change(current: Option<&PolicyState>, signed: &SignedPolicyC
     }
 }
 
-/// Returns the policy state after a change, whether or not the change is permitted. Returns `None` if the state that
-/// the change modifies does not exist.
+/// Returns the policy state that results from a change, without checking that the change is authorised. Returns `None`
+/// if the change needs a policy, recovery keys or a pending recovery that the party does not have.
 pub(super) fn next_state(
     current: Option<&PolicyState>,
     change: &PolicyChange,
@@ -90,7 +91,8 @@ pub(super) fn next_state(
     Some(PolicyState { id, policy: activated.clone(), since: sequence, revision, attempts: 0, pending: None })
 }
 
-/// Checks that only the keys of the two policies have signed, and that the party can use the new policy.
+/// Checks that a policy change is signed only by keys of the old or the new policy. Every added key and the new admin
+/// quorum must have signed, which proves that the party can use the new policy.
 fn check_keys(old: &Policy, new: Option<&Policy>, signatures: &KeySignatures) -> RuleResult {
     let old_keys = keys(old);
     let added: BTreeSet<_> = new.into_iter().flat_map(keys).filter(|key| !old_keys.contains(key)).collect();

@@ -1,4 +1,5 @@
-//! Executes one chunk serially against the outputs that it touches, and compares every claim with the result.
+//! Executes one chunk's transactions serially, and compares the results with the outcomes and output states that the
+//! ledger reported.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -18,12 +19,13 @@ use crate::rules;
 use crate::state::{HistoryCoverage, HoldingChanges, HoldingUndo, ReplayState, selectable_position};
 use crate::verdict::{Counterexample, Finding, Invariant};
 
-/// Whether the transaction is a command.
+/// Returns whether the transaction is a command, whose inputs the ledger selects.
 pub(super) fn is_command(entry: &Entry) -> bool {
     matches!(entry.received.transaction().body.intent, Intent::Command(_))
 }
 
-/// Whether the transaction consumes, references, chooses or creates the output.
+/// Returns whether the transaction creates `output`, or uses it as an input or a reference input. A command's inputs
+/// are the outputs that the ledger selected.
 pub(super) fn touches(entry: &Entry, output: &Touched) -> bool {
     if output.origin.transaction == entry.id() {
         return true;
@@ -40,13 +42,13 @@ pub(super) fn touches(entry: &Entry, output: &Touched) -> bool {
     }
 }
 
-/// Indexes into the list of touched outputs, for those that a transaction consumes, references and creates. Empty for a
-/// command that is not claimed to have committed.
+/// The indexes of one transaction's inputs, reference inputs and outputs in the chunk's list of touched outputs. Empty
+/// for a command that the ledger reports as rejected.
 #[derive(Debug, Clone, Default)]
 struct TouchedSlots {
     indexes: Vec<usize>,
     input_count: usize,
-    /// The number of inputs and references.
+    /// The number of outputs that the transaction reads: its inputs plus its reference inputs.
     read_count: usize,
 }
 
@@ -93,7 +95,7 @@ pub(super) struct ChunkExecutor<'a> {
     changes: HoldingChanges,
     /// Terms that have settled in the chunk so far, with the transactions that settled them.
     settled: BTreeMap<TermsId, TransactionId>,
-    /// Buffers of the last transaction, to be reused.
+    /// The index list and undo log of the previous transaction, which are reused to avoid allocations.
     reusable_buffers: (Vec<usize>, UndoLog),
 }
 
@@ -187,8 +189,9 @@ impl<'a> ChunkExecutor<'a> {
         Ok(())
     }
 
-    /// Reports a failed atomic group with commands as inconclusive if the replay has only a claimed state, because the
-    /// chunk does not list the outputs that the commands would have consumed.
+    /// Returns an inconclusive result if the outcomes in `unit` cannot be checked. That happens when a replay without
+    /// history encounters a rejected atomic group with a command, because the chunk does not list the inputs that the
+    /// command would have selected.
     fn check_decidable(&self, unit: &Range<usize>) -> Result<(), Finding> {
         let is_rejected_command = |entry: &Entry| is_command(entry) && !entry.outcome.is_committed();
         let mut members = unit.clone().map(|index| self.entry(index));
@@ -199,9 +202,8 @@ impl<'a> ChunkExecutor<'a> {
         Ok(())
     }
 
-    /// Checks that the entries in `unit` form a complete atomic group, or the remainder of a group whose other members
-    /// were sequenced earlier. In the second case, returns the group index of the first member that was sequenced
-    /// earlier.
+    /// Checks that each member of an atomic group either is in the entry range `unit` or was sequenced earlier. Returns
+    /// the group index of the first member that was sequenced earlier, or `None` if all members are present.
     fn previously_sequenced_member(&self, unit: &Range<usize>) -> Result<Option<u16>, Finding> {
         let first = self.entry(unit.start);
         let Some(group) = first.received.transaction().body.atomic else { return Ok(None) };
@@ -312,7 +314,8 @@ impl<'a> ChunkExecutor<'a> {
         *self.fates.get(slot).expect("slots are indexes into the touched outputs")
     }
 
-    /// The first claimed observation of the transaction that differs from the current state.
+    /// Finds the transaction's first input or reference input whose reported state differs from the replayed state.
+    /// Returns its index and the replayed state.
     fn first_mismatch(&self, entry: &Entry, slots: &TouchedSlots) -> Option<(usize, Fate)> {
         let claims = slots.inputs_and_references().iter().zip(&entry.observations).enumerate();
         let differs = |(position, (slot, claim)): (usize, (&usize, &Option<Fate>))| {
@@ -392,8 +395,9 @@ impl<'a> ChunkExecutor<'a> {
         Ok(())
     }
 
-    /// Returns the claimed rejection if it says that the terms had already settled or a note was already committed, and
-    /// the replay has only a claimed state. Such a claim cannot be checked, so it is assumed.
+    /// Returns the ledger's reported `TermsSettled` or `NoteRepeated` rejection if this replay has no history, and
+    /// `None` otherwise. Without history, the replay cannot check for earlier use, so it assumes that the rejection is
+    /// correct.
     fn assumed_duplicate_rejection(&self, entry: &Entry) -> Option<Rejection> {
         let RecordedOutcome::Rejected(reason) = &entry.outcome else { return None };
         let body = &entry.received.transaction().body;
@@ -405,7 +409,8 @@ impl<'a> ChunkExecutor<'a> {
         (self.state.history() == HistoryCoverage::Claimed && refers_to_this_transaction).then(|| reason.clone())
     }
 
-    /// Checks that terms settle and notes are committed only once, and records those of this transaction.
+    /// Rejects the transaction if any of its terms have already settled, or any of its notes were already committed.
+    /// Otherwise records its settled terms and notes, so that they cannot be used again.
     fn check_and_record_terms(&mut self, entry: &Entry, undo: &mut UndoLog) -> Result<(), Rejection> {
         if let Some(reason) = self.assumed_duplicate_rejection(entry) {
             return Err(reason);
@@ -444,8 +449,8 @@ impl<'a> ChunkExecutor<'a> {
         if let (HistoryCoverage::Claimed, RecordedOutcome::Rejected(reason)) = (self.state.history(), &entry.outcome)
             && matches!(reason, Rejection::InsufficientFunds { .. } | Rejection::TooFragmented { .. })
         {
-            // The chunk lists only the outputs that it touches, so the claim of insufficient funds is assumed to be
-            // true.
+            // Accept the reported rejection without checking it. A replay without history knows only the outputs that
+            // the chunk lists, so it cannot determine the payer's funds.
             return Err(reason.clone());
         }
         if let Some(reason) = self.assumed_duplicate_rejection(entry) {
@@ -466,8 +471,9 @@ impl<'a> ChunkExecutor<'a> {
         Ok(ids)
     }
 
-    /// Applies the effects of a command that the evidence does not list. If a later member makes the atomic group fail,
-    /// the members in between can still observe these effects.
+    /// Tentatively applies a command whose inputs and outputs may be missing from the chunk's evidence. This happens
+    /// when a later transaction causes the command's atomic group to be rejected. The transactions in between must
+    /// still see the command's effects.
     fn apply_unlisted(&mut self, entry: &Entry, command: &Command, chosen: &[HeldPosition], undo: &mut UndoLog) {
         for held in chosen {
             match self.by_id.get(&held.id).copied() {
@@ -544,7 +550,7 @@ impl<'a> ChunkExecutor<'a> {
             counterexample.input = counterexample.input.or(input);
             counterexample.output = counterexample.output.or(output);
         }
-        // also name the transaction that created the output, or would have created it
+        // Add the transaction that created (or would have created) the disputed output to the counterexample.
         let creator = counterexample.output.and_then(|id| self.chunk.touched.iter().find(|output| output.id == id));
         if let Some(creator) = creator.map(|output| output.origin.transaction) {
             counterexample = counterexample.naming(creator, self.log_position_of(&creator));

@@ -9,8 +9,8 @@ use crate::hashing::IdMap;
 use crate::retention::ReplayedHistory;
 
 impl ReplayState {
-    /// Prunes the history that the ledger has pruned. The rows of spent outputs are physically removed only once the
-    /// number of rows has doubled.
+    /// Prunes the replay's history to match the range that the ledger retains. Memory is reclaimed lazily, once the
+    /// number of transaction rows has doubled since the last compaction.
     pub(crate) fn prune_to(&mut self, retention: &ReplayedHistory) {
         self.references_retained_from = retention.first_reference();
         if (retention.first(), retention.first_batch()) == (self.retained_from, self.retained_from_batch) {
@@ -24,8 +24,8 @@ impl ReplayState {
         }
     }
 
-    /// Rebuilds the rows. For transactions before the log position `first`, only unspent outputs and the retained
-    /// records of settled terms and notes survive.
+    /// Compacts the in-memory tables by dropping the history before the log position `first`. Unspent outputs and the
+    /// retained records of settled terms and notes are preserved.
     fn compact_before(&mut self, first: Sequence) {
         let mut settlers: Vec<u32> = self.settled.values().copied().collect();
         settlers.retain(|row| self.retained_settler(*row).is_some());
@@ -76,7 +76,8 @@ impl ReplayState {
         self.rows_after_compaction = self.transaction_ids.len();
     }
 
-    /// Returns all retained in-memory history as facts. Unspent outputs are not included.
+    /// Exports all retained in-memory history as [`Fact`] records, for an archive or a snapshot. Unspent outputs are
+    /// not included.
     pub(super) fn facts(&self) -> Vec<Fact> {
         let mut facts: Vec<_> =
             self.roots.iter().map(|(size, (root, batch))| Fact::Root(*size, *root, *batch)).collect();
@@ -108,13 +109,16 @@ impl ReplayState {
         self.transaction_ids.len().saturating_add(self.outputs.len()).saturating_add(self.roots.len())
     }
 
-    /// Moves history to the archive if enough rows have accumulated. Called between batches. The threshold is at least
-    /// the number of rows that stayed in memory last time, which amortises the cost of rebuilding them.
+    /// Moves history from memory to the archive if enough new rows have accumulated. Called between batches.
+    ///
+    /// To amortise the cost of compaction, there must be at least as many new rows as stayed in memory after the
+    /// previous move.
     pub(crate) fn archive_if_due(&mut self) {
         let is_due = |link: &&ArchiveHandle| {
             self.row_count().saturating_sub(link.resident_rows) >= link.recent_rows.max(link.resident_rows)
         };
-        // An archive cannot represent unknown states, so only a complete history is archived.
+        // Archive only if the replay has the complete history, because an archive cannot represent an output whose
+        // state is unknown.
         let Some(link) = self.archive.as_ref().filter(is_due).filter(|_| self.history == HistoryCoverage::Complete)
         else {
             return;
@@ -139,13 +143,15 @@ impl ReplayState {
         }
     }
 
-    /// Returns the archived fact for `key`, unless the ledger has pruned it.
+    /// Looks up a history record in the archive. Returns `None` if the record does not exist or the ledger has pruned
+    /// it.
     pub(super) fn archived_fact(&self, key: FactKey) -> Option<Fact> {
         let link = self.archive.as_ref().filter(|link| link.move_count > 0)?;
         link.ok_or_record_fault(link.archive.get(&key))?.filter(|fact| self.horizon().includes(fact))
     }
 
-    /// Looks up the archived state of an output that the in-memory state has as neither unspent nor spent.
+    /// Looks up an output in the archive after an in-memory lookup has missed. Returns `Spent` if the archive records
+    /// that the output was spent, and `Absent` otherwise.
     pub(crate) fn archived_fate(&self, origin: &Origin, id: OutputId) -> Fate {
         match self.archived_fact(FactKey::Spent(*origin)) {
             Some(Fact::Spent(_, spent, by, _)) if spent == id => Fate::Spent { by },

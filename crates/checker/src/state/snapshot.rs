@@ -16,16 +16,18 @@ use crate::retention::ReplayedHistory;
 pub struct Snapshot {
     /// The frontier at which the snapshot was taken.
     pub frontier: Frontier,
-    /// The right edge of the Merkle log at the snapshot's frontier.
+    /// The right edge of the Merkle tree of outcomes: the hashes needed to append outcomes after the snapshot.
     pub log: merkle::MerkleFrontier,
     /// The unspent outputs, each with the log position of the transaction that created it.
     pub live: Vec<(Origin, Contract, Sequence)>,
     /// Spent outputs, each with the transaction that consumed it. The list is complete if `whole` is set.
     pub spent: Vec<(Origin, OutputId, TransactionId)>,
-    /// Transactions with their log positions. The list is complete if `whole` is set. Otherwise the caller must ensure
-    /// that it has at least all unexpired transactions, because only those could be sequenced again.
+    /// The sequenced transactions with their log positions. The list is complete if the `whole` field is true.
+    /// Otherwise the caller must include at least all unexpired transactions, because only those could be sequenced
+    /// again.
     pub sequenced: Vec<(TransactionId, Sequence)>,
-    /// Log roots at the ends of batches, each with the last batch that ended there. Complete if `whole`.
+    /// The log size, Merkle root and batch number at the end of each batch. If several batches ended at the same size,
+    /// the last batch applies. The list is complete if `whole` is set.
     pub roots: Vec<(Sequence, Hash, u64)>,
     /// The extent of the history that the ledger retains at the snapshot's frontier.
     pub kept: ReplayedHistory,
@@ -33,10 +35,11 @@ pub struct Snapshot {
     pub whole: bool,
     /// The active protocol version at the snapshot's frontier.
     pub protocol: Protocol,
-    /// The retained settled terms and notes, each with its transaction. An entry takes effect only if `sequenced` also
-    /// lists its transaction.
+    /// The ids of the retained settled terms and committed notes, each with the transaction that used it. An entry is
+    /// ignored unless its transaction is also in the `sequenced` field.
     pub settled: Vec<(TermsId, TransactionId)>,
-    /// All signing policies. Required from protocol 11, even if the snapshot is not `whole`.
+    /// The signing policies of all parties. From protocol 11 they are required, even in a snapshot with incomplete
+    /// history.
     pub policies: Option<ReplayedPolicies>,
 }
 
@@ -54,12 +57,14 @@ impl Snapshot {
             }
         }
         self.settled.sort_unstable();
-        // If two batches ended at the same log size, the later batch takes precedence.
+        // Sort by batch within each log size, so that the later of two batches with the same size takes precedence when
+        // the snapshot is loaded.
         self.roots.sort_unstable_by_key(|(size, _, batch)| (*size, *batch));
     }
 }
 
-// From protocol 11 no field is omitted. Older binaries, which would ignore the policies, cannot decode that form.
+// Before protocol 11, unused trailing fields are omitted so that older binaries can decode the snapshot. From protocol
+// 11, every field is written, so older binaries fail to decode the snapshot instead of ignoring its signing policies.
 impl BorshSerialize for Snapshot {
     fn serialize<W: Write>(&self, writer: &mut W) -> io::Result<()> {
         let Self { frontier, log, live, spent, sequenced, roots, kept: retention, whole, protocol, settled, policies } =
@@ -88,8 +93,8 @@ impl BorshDeserialize for Snapshot {
     }
 }
 
-/// Writes the protocol version, omitting versions before 4 so that binaries that know only those versions can read the
-/// bytes. An omitted version is read back as 1, because the checker treats versions 1 to 3 alike.
+/// Writes the protocol version. Versions 1 to 3 are omitted, so that older binaries can still decode the snapshot. An
+/// omitted version is read back as 1, because the checker treats those three versions alike.
 fn write_protocol<W: Write>(protocol: &Protocol, writer: &mut W) -> io::Result<()> {
     if *protocol < Protocol::TERMS_SETTLE_ONCE { Ok(()) } else { protocol.serialize(writer) }
 }
@@ -125,7 +130,7 @@ fn read_settled<R: Read>(reader: &mut R) -> io::Result<Vec<(TermsId, Transaction
 /// Why a replay cannot start from a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotFault {
-    /// The log's right edge does not lead to the frontier's log root.
+    /// The snapshot's Merkle tree does not match the root or the log size in its frontier.
     #[error("the log's right edge does not lead to the frontier's log root")]
     Log,
     /// The unspent outputs do not match the frontier's UTXO set digest.

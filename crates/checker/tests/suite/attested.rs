@@ -152,7 +152,8 @@ fn m_of_n_counts_different_provers_of_one_statement() {
     assert!(agreed(&[one[0].clone(), other.sign(&key("three"))]).is_err(), "of other evidence");
 }
 
-/// A snapshot of the state before a batch, made from everything that earlier transactions created and consumed.
+/// Builds a snapshot of the state after the first `batches` batches. It lists the spent outputs only if `is_complete`
+/// is set.
 fn snapshot(history: &SampleHistory, batches: usize, is_complete: bool) -> Snapshot {
     let (chunks, replay) = fixture::chunks(&history.batches[..batches], 200);
     let mut unspent: Vec<(Origin, Contract, Sequence)> = Vec::new();
@@ -205,7 +206,7 @@ fn a_claim_about_a_spend_before_a_partial_snapshot_is_inconclusive() {
         replay.accept(&chunk).unwrap();
     }
     let mut replay = Replay::from_snapshot(identity().cluster, identity().group, &snapshot, 3).unwrap();
-    // a rejected transaction that names an output which was spent before the snapshot
+    // Replace the last transaction with a rejected double spend of an output that was spent before the snapshot.
     let (mut claims, (output, winner)) = (history.batches[2].clone(), history.spent_by_winner());
     let line = claims.transactions.last_mut().unwrap();
     line.received = ledger::transaction::ReceivedTransaction::from(history.double_spend());
@@ -264,7 +265,7 @@ fn encodings_match_their_golden_hashes() {
     let chunks = history.honest_chunks();
     let before_policies =
         |chunks: &[Chunk]| Vec::from_iter(chunks.iter().map(|it| Chunk { policies: None, ..it.clone() }));
-    // the golden chain is of the first version of the checker
+    // Build the attestation chain with checker version 1, because the golden hash was recorded with that version.
     let last = (0..3).fold(Attestation::NONE, |predecessor, batch| {
         let mut findings = findings(&before_policies(&batch_chunks(&history, batch)), predecessor);
         findings.versions.checker = 1;
@@ -311,7 +312,7 @@ fn only_a_proof_by_a_checker_that_verifies_signatures_covers_them() {
     let mut chunks = batch_chunks(&SampleHistory::new(), 0);
     let new = findings(&chunks, Attestation::NONE);
     let undecided = Findings { verdict: Verdict::Inconclusive("too hard".to_owned()), ..new.clone() };
-    // an earlier prover has attested a forgery
+    // Simulate an old prover that did not verify signatures and therefore attested a forged transaction.
     let mut forged = chunks[0].entries[0].received.transaction().clone();
     forged.signatures[0] = key("thief").sign_transaction(&forged.body);
     chunks[0].entries[0].received = forged.into();

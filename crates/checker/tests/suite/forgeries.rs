@@ -11,7 +11,8 @@ use crate::forger::{self, Falsification, FalsifiedHistory};
 use crate::history::{histories, histories_with_commands};
 use crate::honest::cases;
 
-/// Returns whether the claims about the batch are true, and checks that the checker finds the same.
+/// Checks that the checker and the model reach the same verdict on a falsified batch. Returns whether they accept the
+/// batch.
 fn agrees_with_the_model(falsified: &FalsifiedHistory, transactions_max: usize) -> Result<bool, TestCaseError> {
     let FalsifiedHistory { replay, model, earlier_transactions: known, claims } = falsified;
     let is_true = !forger::has_duplicates(claims, known) && forger::matches_model(model, claims, known);
@@ -24,7 +25,7 @@ fn agrees_with_the_model(falsified: &FalsifiedHistory, transactions_max: usize) 
     Ok(is_true)
 }
 
-/// The number of forgeries that the long test generates.
+/// The minimum number of forgeries that the long-running test generates.
 const FORGERIES: usize = 10_000;
 
 #[test]
@@ -58,7 +59,8 @@ fn accept_all(claims: &collect::BatchClaims, replay: &mut Replay, transactions_m
     forger::chunks(claims, replay, transactions_max).iter().try_for_each(|chunk| replay.accept(chunk).map(|_| ()))
 }
 
-/// The finding for chunks that this process collected, whose hashes are not computed again.
+/// Returns the verdict on a batch's chunks when they are treated as built by this process, so that their hashes are not
+/// recomputed.
 fn verdict_if_collected(claims: &collect::BatchClaims, replay: &Replay) -> Result<(), Finding> {
     let (chunks, mut replay) = (collect::collect_chunks(claims.clone(), replay), replay.clone());
     chunks.iter().try_for_each(|chunk| replay.accept_collected(chunk).map(|_| ()))

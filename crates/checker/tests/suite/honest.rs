@@ -1,4 +1,4 @@
-//! No false alarms: the checker accepts everything that the real ledger does.
+//! Tests that the checker raises no false alarms: it must accept every history that the real ledger produces.
 
 use checker::{Chunk, Finding, Replay};
 use proptest::prelude::*;
@@ -8,7 +8,8 @@ use proptest::test_runner::TestRunner;
 use crate::fixture;
 use crate::history::{histories, histories_with_commands};
 
-/// Random histories per test. `SERIATIM_CHECK_CASES` sets another number.
+/// Returns a proptest configuration that runs `default` cases, unless the environment variable `SERIATIM_CHECK_CASES`
+/// overrides the count.
 pub(crate) fn cases(default: u32) -> ProptestConfig {
     let requested = std::env::var("SERIATIM_CHECK_CASES").ok().and_then(|cases| cases.parse().ok());
     ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(requested.unwrap_or(default)) }
@@ -30,7 +31,7 @@ fn assert_accepted(history: &[crate::history::Batch], transactions_max: usize) -
     Ok(())
 }
 
-/// The total number of random batches that the long test checks.
+/// The minimum number of random batches that the long-running test checks.
 const BATCHES: usize = 10_000;
 
 #[test]

@@ -52,7 +52,8 @@ fn rejected_by_both(submissions: &[TestSubmission]) -> usize {
         let checker_result = rules::validate(&received, &context);
         match verdict {
             Ok(()) => assert_eq!(checker_result, Ok(()), "{member:?}"),
-            // these depend on the whole group, or on the signatures
+            // `rules::validate` does not report the next three kinds of rejection, because they depend on the
+            // signatures or on the whole atomic group.
             Err(Rejection::SignatureInvalid { .. }) => {
                 assert!(checker_result.is_ok() && !rules::signatures_are_valid(&received))
             }

@@ -40,7 +40,8 @@ fn issue(nonce: u64, signer: &str) -> Transaction {
     Transaction { signatures: vec![key(signer).sign_transaction(&body)], body }
 }
 
-/// The records of a ledger whose validator certifies everything.
+/// Applies `transactions` in batches without stateless validation, as if a faulty validator had certified them all, and
+/// returns the batch records.
 fn records(transactions: &[Transaction], batch_size: usize) -> Vec<BatchRecord> {
     let mut ledger = TestLedger::new();
     let record = |batch: &[Transaction]| {

@@ -1,4 +1,5 @@
-//! A signed head exposes a reordered history even if the nodes set every stamp to zero.
+//! Tests that the checker detects a reordered history from the `seen_head` that a client signed, even if the nodes set
+//! every stamp to zero.
 
 use checker::{Finding, collect};
 use ledger::transaction::{SeenHead, SupplyChange};
@@ -33,7 +34,7 @@ fn issue(nonce: u64, seen_head: Option<SeenHead>) -> TestSubmission {
     TestSubmission { stamp: Sequence::default(), members: vec![Transaction { body, signatures }] }
 }
 
-/// Checks the history of faulty nodes that commit these batches, and pretend that their log contains `head`.
+/// Runs the checker on a simulated faulty ledger, which commits `batches` and pretends that its log contains `head`.
 fn check(batches: &[Vec<&TestSubmission>], head: SeenHead) -> Result<(), Finding> {
     let (mut ledger, mut replay) = (TestLedger::new(), fixture::genesis());
     for batch in batches {
@@ -42,7 +43,8 @@ fn check(batches: &[Vec<&TestSubmission>], head: SeenHead) -> Result<(), Finding
         let effects = ledger.apply_batch(NOW, &submissions);
         assert!(effects.records.iter().all(|it| it.outcome.is_committed() && it.stamp == Sequence::default()));
         let mut batch_claims = fixture::claims_from_effects(*ledger.commitments.head(), &effects, &submissions);
-        // Production evidence has no response stamps.
+        // Clear the `responded` field of every transaction, because evidence from a production ledger does not include
+        // it.
         batch_claims.transactions.iter_mut().for_each(|line| line.responded = None);
         for chunk in collect::chunks(&batch_claims, &replay) {
             replay.accept(&chunk)?;

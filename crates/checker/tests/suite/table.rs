@@ -1,5 +1,5 @@
-//! Tests that every forgery in the catalogue is refuted with the expected invariant and transactions, even though the
-//! rest of the evidence is made consistent with it.
+//! Tests that the checker refutes every predefined forgery and reports the expected invariant and transactions, even
+//! when the rest of the evidence is adjusted to match the forgery.
 
 use checker::{Chunk, Finding};
 

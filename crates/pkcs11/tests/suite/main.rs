@@ -69,7 +69,7 @@ impl Hsm {
         format!("pkcs11:{path}?module-path={MODULE}&pin-source=file:{}/pin", self.0.display()).parse().unwrap()
     }
 
-    /// Generates the keys `ed` and `ec`.
+    /// Opens the Ed25519 key `ed` and the P-256 key `ec` on the `bank` token, generating them if they do not exist.
     fn keys(&self) -> [TokenKey; 2] {
         [("token=bank;object=ed", Ed25519), ("token=bank;object=ec", P256)]
             .map(|(path, algorithm)| TokenKey::open_or_generate(&self.uri(path), algorithm).unwrap())
@@ -80,7 +80,7 @@ fn library() -> Pkcs11 {
     Pkcs11::new(MODULE).unwrap()
 }
 
-/// A session that shares the login of the keys under test.
+/// Opens a session on the `bank` token. The session shares its login state with the keys under test.
 fn session() -> Session {
     let library = library();
     let mut slots = library.get_slots_with_token().unwrap().into_iter();
@@ -89,8 +89,8 @@ fn session() -> Session {
         .unwrap()
 }
 
-/// Asserts that `keys` produce valid signatures concurrently. Signs often enough to produce both forms of an ECDSA
-/// signature.
+/// Asserts that `keys` produce valid signatures concurrently. Signs often enough for the token to produce both high-S
+/// and low-S ECDSA signatures.
 async fn assert_signing(keys: &[TokenKey]) {
     let sign = async |(byte, key): (u8, &TokenKey)| {
         assert!(key.public_key().verifies(&[byte; 48], &key.sign([byte; 48]).await.unwrap()));
@@ -159,7 +159,8 @@ async fn softhsm_receives_a_wrong_pin_only_once() {
     let count = |fault| results.iter().filter(|result| result.as_ref().err() == Some(&fault)).count();
     assert_eq!((count(Fault::WrongPin), count(rejected_earlier.clone())), (1, 15), "{results:?}");
 
-    // The token's own record of failures, which a successful login clears, shows that no further attempt reaches it.
+    // Check that the wrong PIN is not sent again: clear the token's failed-login flag with a successful login, and
+    // verify that the flag stays clear.
     let session = session();
     let has_failures =
         || library().get_token_info(session.get_session_info().unwrap().slot_id()).unwrap().user_pin_count_low();
@@ -210,8 +211,8 @@ fn softhsm_uris_must_select_one_suitable_key() {
     }
 }
 
-/// SoftHSM2 generates DER-wrapped points, so this test stores raw points. The points belong to other private keys, so
-/// signature verification must fail.
+/// Checks that public keys stored as raw curve points can be read. The test stores them itself, because SoftHSM2
+/// generates DER-wrapped points. The points belong to other private keys, so signature verification must fail.
 #[tokio::test]
 #[ignore = "needs softhsm2"]
 async fn softhsm_raw_points_are_read_and_signatures_are_verified() {

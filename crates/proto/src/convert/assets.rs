@@ -1,39 +1,42 @@
-//! The status of an asset.
+//! Wire conversions for an asset's status: its declared name and decimal places, and whether it was used before they
+//! were declared.
 
 use ledger::{AssetDescription, AssetType, Sequence};
 
 use super::{ConversionFault, description};
 use crate::wire;
 
-/// Whether an output of an asset was created before the asset had a description. If so, users have counted the asset in
-/// minor units.
+/// Whether an asset was used before its issuer described it (declared its name and decimal places). If so, users have
+/// already written amounts of the asset in minor units.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum UndescribedUse {
-    /// The asset was described before its first use, or has been neither described nor used.
+    /// No output of the asset was created while its name and decimal places were undeclared.
     Unused,
-    /// The asset was used before, or in, the transaction that described it, or is in use without a description.
+    /// An output of the asset was created while its name and decimal places were undeclared, or in the transaction that
+    /// declared them.
     Used,
-    /// Unknown, because the describing transaction was pruned before nodes began to record this information.
+    /// The node cannot tell whether the asset was used before its issuer declared its name and decimal places. The
+    /// declaring transaction was pruned before nodes began to track such use.
     Unknown,
 }
 
-/// An asset's description, and whether the asset was used before it was described. The status never changes once the
-/// asset has a description.
+/// An asset's description (its name and decimal places), and whether the asset was used before the issuer published
+/// that description. The status never changes after publication.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AssetStatus {
     /// The issuer's description of the asset, if any.
     pub description: Option<AssetDescription>,
-    /// The log position of the transaction that described the asset.
+    /// The log position of the transaction that declared the asset's name and decimal places.
     pub described_at: Option<Sequence>,
-    /// Whether the asset was used before it had a description.
+    /// Whether the asset was used before its issuer declared its name and decimal places.
     pub undescribed_use: UndescribedUse,
 }
 
 impl AssetStatus {
-    /// Creates a status from the asset's description and that description's log position. `used_undescribed` is `None`
-    /// if unknown.
+    /// Creates a status from the asset's description (its name and decimal places) and the log position at which it was
+    /// published. `used_undescribed` states whether the asset was used before then, and is `None` if that is unknown.
     #[must_use]
     pub fn new(description: Option<(Sequence, AssetDescription)>, used_undescribed: Option<bool>) -> Self {
         let (described_at, description) = description.unzip();
@@ -63,8 +66,9 @@ impl AssetStatus {
         ))
     }
 
-    /// Returns whether an amount without a decimal point is ambiguous between minor and whole units. This is the case
-    /// if the asset has decimals and may have been used before it was described.
+    /// Returns whether amounts of this asset must be written with a decimal point. That is so if the asset has decimal
+    /// places and may have been used before they were declared, because an integer could then mean minor or whole
+    /// units.
     #[must_use]
     pub fn needs_decimal_point(&self) -> bool {
         self.description.as_ref().is_some_and(|description| description.decimals > 0)

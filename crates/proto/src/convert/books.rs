@@ -1,4 +1,4 @@
-//! Balances, their changes, and positions in the log.
+//! Wire conversions for balances, balance changes and log positions.
 
 use ledger::books::{AssetBalance, AssetBalances, Change, ChangeEvent, EventSource};
 use ledger::{Hash, Head, LogTime, Sequence};
@@ -9,15 +9,16 @@ use super::{ConversionFault, Doubt, parties};
 use crate::wire::find_position_request::After;
 use crate::{Problem, wire};
 
-/// The maximum number of references in one lookup. With 64 legs each, the response has a few megabytes.
+/// The maximum number of settlement references in one lookup. Even if every settlement has 64 legs, the response is
+/// only a few megabytes.
 pub const REFERENCES_MAX: usize = 256;
 
-/// The events of one batch that concern a watcher, with their effects.
+/// The events of one batch that match a subscription, with the balance changes that they caused.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BatchChanges {
-    /// The head after the batch.
+    /// The head of the ledger after the batch was applied.
     pub head: Head,
-    /// The batch's events. Empty if the message only reports progress.
+    /// The batch's matching events. Empty if the message only reports how far the subscription has advanced.
     pub events: Vec<ChangeEvent>,
 }
 
@@ -30,12 +31,12 @@ pub struct Balances {
     pub assets: AssetBalances,
 }
 
-/// A position between two batches.
+/// A position in the log at the boundary between two batches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogPosition {
-    /// The batch before the position.
+    /// The number of the last batch before this log position.
     pub batch: u64,
-    /// The number of transactions in the log after `batch`.
+    /// The number of transactions in the log up to and including `batch`.
     pub size: Sequence,
     /// The Merkle root of the log after `batch`.
     pub log_root: Hash,

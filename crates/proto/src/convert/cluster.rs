@@ -1,4 +1,4 @@
-//! The description of a cluster.
+//! Wire conversions for the cluster information that clients receive: identity, limits and members.
 
 use ledger::check::LedgerIdentity;
 use ledger::{ClusterId, Limits, Party};
@@ -7,14 +7,14 @@ use super::fields::{id_bytes, identifier, narrow, require_field};
 use super::{ConversionFault, Doubt};
 use crate::wire;
 
-/// The description of a cluster for its clients.
+/// Information about a cluster, as reported to clients.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cluster {
     /// The ledger's identity, which every transaction contains.
     pub identity: LedgerIdentity,
     /// The ledger's name.
     pub name: String,
-    /// The active limits.
+    /// The limits that the ledger currently enforces on transactions and bundles.
     pub limits: Limits,
     /// The nodes that belong to the cluster.
     pub members: Vec<Member>,

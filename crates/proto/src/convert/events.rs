@@ -15,7 +15,7 @@ use crate::wire;
 pub struct BatchEvents {
     /// The head of the ledger after the batch.
     pub head: Head,
-    /// The events, in order. Empty if this only reports progress.
+    /// The matching events, in log order. Empty if the message only reports the subscription's progress.
     pub events: Vec<SettlementEvent>,
 }
 
@@ -88,7 +88,7 @@ pub fn event_to_wire(event: &SettlementEvent) -> wire::SettlementEvent {
     }
 }
 
-/// Reads a party's reference.
+/// Decodes a party and its settlement reference from their wire form.
 ///
 /// # Errors
 /// If a field is invalid.
@@ -120,7 +120,7 @@ fn leg_to_wire(leg: &Leg) -> wire::Leg {
     }
 }
 
-/// Reads an asset type.
+/// Decodes an asset type from its wire form.
 ///
 /// # Errors
 /// If the asset is missing, or one of its fields is invalid.

@@ -10,7 +10,7 @@ use ledger::{AtomicGroupId, ClusterId, Hash, OutputId, Party, TermsId, Transacti
 
 use super::{ConversionFault, Doubt};
 
-/// A 32-byte identifier of the ledger.
+/// A 32-byte identifier type, such as a transaction id, a party id or a hash.
 pub trait Identifier: Copy {
     /// Creates an identifier from its 32 bytes.
     fn from_array(bytes: [u8; 32]) -> Self;
@@ -65,12 +65,12 @@ pub fn parse_field<T: FromStr<Err: Display>>(field: &'static str, text: &str) ->
     text.parse().map_err(|fault: T::Err| ConversionFault::new(field, Doubt::NotCanonical(fault.to_string())))
 }
 
-/// Encodes a value in its canonical bytes, for a message.
+/// Returns the canonical encoding of a value, for use in a Protobuf field.
 pub(super) fn encode_canonical<T: BorshSerialize>(value: &T) -> Bytes {
     canonical_bytes(value).into()
 }
 
-/// The bytes of an identifier, for a message.
+/// Copies the bytes of an identifier, for use in a Protobuf field.
 pub(super) fn id_bytes<T: Identifier>(value: &T) -> Bytes {
     Bytes::copy_from_slice(value.bytes())
 }

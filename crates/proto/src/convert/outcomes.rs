@@ -1,4 +1,4 @@
-//! Submissions and their outcomes.
+//! Wire conversions for submissions and their outcomes.
 
 use bytes::Bytes;
 use ledger::transaction::ReceivedTransaction;
@@ -111,7 +111,7 @@ fn rejection_reason(record: &OutcomeRecord) -> Option<wire::Reason> {
 /// A node's response to one submission.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SubmissionResult {
-    /// The number that the client gave the submission.
+    /// The number that the client chose to match this result to its submission.
     pub tag: u64,
     /// One response per transaction, or the reason why the node refused the whole submission.
     pub answers: Result<Vec<Answer>, Problem>,
@@ -141,7 +141,7 @@ impl From<&SubmissionResult> for wire::SubmissionResult {
     }
 }
 
-/// A transaction's status at a node, as of a head.
+/// A transaction's status, as a node reported it at a particular ledger head.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TransactionStatus {
     /// The transaction's outcome record and batch, or `None` if it has not been sequenced.
@@ -193,7 +193,8 @@ impl From<&TransactionStatus> for wire::TransactionStatus {
         let (record, batch) =
             status.sequenced.as_ref().map(|(record, batch)| (encode_canonical(record), *batch)).unwrap_or_default();
         let bytes = status.body.clone().unwrap_or_default();
-        // Older clients cannot decode format 2, but can take the events from the unsigned transaction.
+        // Send transactions that use signing policies (format 2) in `extended_body`, because older clients cannot
+        // decode them. Those clients derive the events from the unsigned transaction in `body`.
         let (body, extended_body) = match ReceivedTransaction::decode(&bytes) {
             Ok(received) if received.policy_change().is_some() => (Bytes::new(), bytes),
             Ok(received) if received.uses_policies() => (encode_canonical(received.transaction()), bytes),

@@ -77,17 +77,18 @@ impl From<&Consumed> for wire::ConsumedOutput {
     }
 }
 
-/// Proposed terms, and the allocations locked to them.
+/// A proposed trade: its terms, and the allocations that hold funds in escrow for it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Proposal {
-    /// The terms that are on offer.
+    /// The proposed settlement terms.
     pub terms: ledger::Terms,
-    /// The allocations locked to the terms.
+    /// The allocations that hold funds in escrow for the proposed terms.
     pub allocations: Vec<LiveOutput>,
 }
 
 impl Proposal {
-    /// Whether some leg has only expired allocations at this log time. Proposing the terms again renews them.
+    /// Returns whether all allocations for some leg have expired at `log_time`. An expired proposal can be renewed by
+    /// proposing the terms again.
     #[must_use]
     pub fn has_expired(&self, log_time: LogTime) -> bool {
         let mut is_funded = BTreeMap::<u16, bool>::new();

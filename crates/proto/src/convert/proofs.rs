@@ -9,18 +9,18 @@ use crate::wire;
 /// The state of all provers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProofStatus {
-    /// The number of attestations so far, which is also the number of the last one.
+    /// The total number of attestations, which equals the sequence number of the latest attestation.
     pub attestations: u64,
-    /// The batch up to which the required number of provers have proved every batch. Each prover counts from the first
-    /// batch that it attested.
+    /// The last batch of the unbroken range that the required number of provers have proved. A prover is not required
+    /// to prove the batches before its first attestation.
     pub attested_batch: u64,
-    /// How many provers have to agree.
+    /// The number of provers that must prove a batch for it to count as attested.
     pub required: u16,
     /// The configured provers.
     pub provers: Vec<ProverStatus>,
 }
 
-/// A configured prover.
+/// The attestation progress of one configured prover.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProverStatus {
     /// The key with which the prover signs attestations.
@@ -35,12 +35,13 @@ pub struct ProverStatus {
     pub proved: u64,
     /// The number of batches for which the prover's verdict was inconclusive.
     pub inconclusive: u64,
-    /// The batch that the prover refuted, or at which the prover itself was faulty, with a description.
+    /// The batch number and description of the prover's alarm, if any. An alarm is raised if the prover refutes a batch
+    /// or is itself faulty.
     pub alarm: Option<(u64, String)>,
 }
 
 impl ProofStatus {
-    /// The prover with this key.
+    /// Returns the status of the prover whose public key is `key`, if that prover is configured.
     #[must_use]
     pub fn prover(&self, key: &Party) -> Option<&ProverStatus> {
         self.provers.iter().find(|prover| prover.key == *key)

@@ -1,4 +1,4 @@
-//! Reads: consistency levels, pages of holdings and proposals, and updates.
+//! Wire conversions for reads: consistency levels, pages of holdings and proposals, and per-batch updates.
 
 use bytes::Bytes;
 use ledger::effects::{Refund, RefundReason};
@@ -15,7 +15,7 @@ use crate::wire;
 pub enum Consistency {
     /// Reads the state that the node has applied so far, which may be stale.
     Local,
-    /// Reads a state that includes at least this many transactions.
+    /// Reads a state that includes at least the given number of transactions.
     AtLeast(Sequence),
     /// Reads a state that includes every write acknowledged by any node before the call. This is the default.
     #[default]
@@ -26,7 +26,7 @@ impl Consistency {
     /// Decodes a consistency level. An absent level means `Linearizable`, the strictest.
     ///
     /// # Errors
-    /// If a level is named, but set to false.
+    /// Fails if the `local` or `linearizable` field is present but set to `false`.
     pub fn of(wire: Option<&wire::Consistency>) -> Result<Self, ConversionFault> {
         use wire::consistency::Level;
         match wire.and_then(|consistency| consistency.level.as_ref()) {
@@ -52,7 +52,7 @@ impl From<Consistency> for wire::Consistency {
     }
 }
 
-/// Reads a list of parties.
+/// Decodes a list of party ids from a message field.
 ///
 /// # Errors
 /// If a party id is not 32 bytes long.
@@ -63,7 +63,7 @@ pub fn parties(field: &'static str, wire: &[Bytes]) -> Result<Vec<Party>, Conver
 /// A page of an owner's unspent outputs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Holdings {
-    /// The outputs, in the node's order.
+    /// The unspent outputs, in the order in which the node returned them.
     pub outputs: Vec<LiveOutput>,
     /// The head at which the page was read.
     pub head: Head,
@@ -100,22 +100,22 @@ impl From<&Holdings> for wire::ListHoldingsResponse {
 /// A page of open proposals, in the order of their terms' identifiers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Proposals {
-    /// The proposals, each with all allocations locked to its terms.
+    /// The open proposals, each with all the allocations that hold funds in escrow for it.
     pub proposals: Vec<Proposal>,
     /// The head at which the page was read.
     pub head: Head,
     /// The cursor for the next page, if there is one. That page starts after this terms id.
     pub next: Option<TermsId>,
-    /// The transaction that settled the terms, if the request named terms and they have settled.
+    /// The transaction that settled the terms, if the request asked for specific terms and they have settled.
     pub settled_by: Option<TransactionId>,
-    /// The last refund of funds that were locked to the terms, if the request named terms.
+    /// The latest refund of funds that were locked to the terms, if the request asked for specific terms.
     pub refund: Option<Refund>,
 }
 
 /// The status of settlement terms, according to the ledger's retained history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TermsStatus {
-    /// Funds are locked to the terms, and the terms can settle.
+    /// The proposal is open: funds are in escrow, and the terms can still settle.
     Open,
     /// The proposal has expired. Holds the transaction that returned the funds, or `None` while the funds are still
     /// locked.
@@ -131,7 +131,7 @@ pub enum TermsStatus {
 }
 
 impl TermsStatus {
-    /// The status as one word, and the transaction that ended the terms.
+    /// Returns the status name, such as `settled`, and the transaction that settled or refunded the terms, if any.
     #[must_use]
     pub const fn parts(self) -> (&'static str, Option<TransactionId>) {
         match self {
@@ -146,7 +146,7 @@ impl TermsStatus {
 }
 
 impl Proposals {
-    /// Returns the status, at the time `now`, of the terms that the request specified.
+    /// Returns the status of the requested settlement terms at the time `now`.
     #[must_use]
     pub fn terms_status(&self, now: LogTime) -> TermsStatus {
         match (self.settled_by, self.proposals.first(), self.refund) {
@@ -203,7 +203,7 @@ pub struct Update {
     pub consumed: Vec<Consumed>,
     /// The outcome records, if the subscriber requested them.
     pub records: Vec<OutcomeRecord>,
-    /// The proposals that the batch made.
+    /// The proposals that the batch's transactions created.
     pub proposals: Vec<Proposal>,
 }
 

@@ -1,10 +1,11 @@
 //! Limits the size of error messages, which may quote input of any length.
 
-/// The size limit of an error message, in bytes. This is several times the longest explanation.
+/// The size limit of an error message, in bytes. It is several times the length of the longest built-in message.
 pub const MESSAGE_BYTES_MAX: usize = 2_048;
 /// The size limit, in bytes, of a message that lists many errors, such as the ambiguities in a trade file.
 pub const REPORT_BYTES_MAX: usize = 16 * 1_024;
-/// The size limit of text without white space. Keys, signatures and usual paths are shorter.
+/// The size limit, in bytes, of a single word in an error message. Keys, signatures and typical paths fit within the
+/// limit.
 const WORD_BYTES_MAX: usize = 400;
 const OMISSION_MARKER: &str = "[...]";
 

@@ -1,4 +1,5 @@
-//! Problems as gRPC statuses with rich details (google.rpc: ErrorInfo, RetryInfo, ResourceInfo, BadRequest), and back.
+//! Converts errors to and from gRPC statuses with `google.rpc` details (`ErrorInfo`, `RetryInfo`, `ResourceInfo` and
+//! `BadRequest`).
 
 use std::collections::HashMap;
 
@@ -11,8 +12,8 @@ use super::{Problem, ProblemKind, Violation};
 pub const ERROR_DOMAIN: &str = "seriatim";
 
 const CODE_KEY: &str = "code";
-/// The metadata key for the error's name as spelt in JSON. The `reason` field has the same name in the format that
-/// `google.rpc.ErrorInfo` requires.
+/// The metadata key for the error's name as spelt in JSON, such as `NoLeader`. The `reason` field of
+/// `google.rpc.ErrorInfo` must use upper snake case instead.
 const NAME_KEY: &str = "name";
 const EARLIEST_BATCH_KEY: &str = "earliest_batch";
 

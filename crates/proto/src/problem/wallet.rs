@@ -1,4 +1,5 @@
-//! Refusals by the wallet (`client::AccountFault`) and the desk, with permanent numbers from 400. No transaction was sent.
+//! The errors with which a wallet (`client::AccountFault`) or a desk refuses a request before sending any transaction.
+//! Their permanent codes start at 400.
 
 use tonic::Code;
 

@@ -1,4 +1,4 @@
-//! Tests the conversions between the wire and the types of the ledger.
+//! Tests the conversions between wire messages and ledger types.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod convert;

@@ -4,7 +4,8 @@
 mod traces_off;
 mod traces_on;
 
-/// Both cases share one test, because a process cannot disable tracing after enabling it.
+/// Checks spans first with tracing disabled and then with tracing enabled. Both checks run in one test, because a
+/// process cannot disable tracing after enabling it.
 #[test]
 fn spans_cost_nothing_until_traces_are_on_and_then_join_the_callers_trace() {
     traces_off::spans_allocate_nothing_while_traces_are_off();

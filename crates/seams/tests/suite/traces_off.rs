@@ -1,4 +1,4 @@
-//! Spans cost nothing before traces are turned on.
+//! Tests that spans allocate no memory while tracing is disabled.
 
 use allocation_counter::measure;
 use futures::FutureExt;

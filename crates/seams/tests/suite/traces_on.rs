@@ -1,4 +1,4 @@
-//! Spans after traces are turned on.
+//! Tests that spans are recorded and propagated once tracing is enabled.
 
 use std::sync::Arc;
 
@@ -32,7 +32,8 @@ impl CollectingExporter {
     }
 }
 
-/// The context of a caller whose trace is sampled (`01`) or not (`00`).
+/// Returns a caller's trace context. `sampled` is the flags field of `traceparent`: `01` for a sampled trace, and `00`
+/// otherwise.
 fn caller_context(sampled: &str) -> Parent {
     let context = format!("00-{TRACE_ID}-{CALLER_SPAN_ID}-{sampled}");
     let headers = HeaderMap::from_iter([("traceparent".parse().unwrap(), HeaderValue::try_from(context).unwrap())]);

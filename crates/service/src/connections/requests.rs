@@ -1,4 +1,5 @@
-//! Middleware that records the requests of each connection, and refuses subscriptions that would use reserved capacity.
+//! Middleware that tracks the in-flight requests of each connection, and refuses subscriptions that would use the
+//! capacity reserved for ordinary calls.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};

@@ -1,4 +1,5 @@
-//! The open connections of one server, and the rules by which they share its capacity.
+//! Tracks the open connections of one server, enforces its connection and subscription limits, and evicts idle
+//! connections.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,10 +14,11 @@ use tokio::time::Instant;
 
 use crate::health::IncidentCounter;
 
-/// One IP address may use the server's connection limit divided by this value, so that it cannot lock out other
-/// clients.
+/// The server's connection limit is divided by this value to get the limit per IP address, so that one address cannot
+/// lock out other clients.
 const PER_ADDRESS_DIVISOR: usize = 2;
-/// One in this many connection slots, per server and per address, is reserved for connections without subscriptions.
+/// One in four connection slots is reserved for connections without subscriptions. This applies to both the server's
+/// limit and the per-address limit.
 const RESERVED_CAPACITY_DIVISOR: usize = 4;
 /// The maximum number of subscriptions on one HTTP/2 connection, such as a proxy's. The connection's other streams
 /// remain available for calls.
@@ -46,14 +48,14 @@ struct OpenConnections {
 #[derive(Debug)]
 struct ConnectionUsage {
     address: IpAddr,
-    /// Requests in flight, including subscriptions.
+    /// The number of requests in flight on the connection, including subscriptions.
     requests: u32,
     subscriptions: u32,
     evictable_from: Instant,
     close_signal: Arc<CloseSignal>,
 }
 
-/// A connection that leaves the table is closed.
+/// Closes the connection when its entry is removed from the connection table.
 impl Drop for ConnectionUsage {
     fn drop(&mut self) {
         self.close_signal.is_closed.store(true, Ordering::Release);
@@ -76,7 +78,8 @@ impl ConnectionTable {
         })
     }
 
-    /// Adds a connection. At a limit, it replaces the connection that has been idle longest, or is refused if all are busy.
+    /// Registers a new connection. If a limit is reached, evicts the connection that has been idle longest, or returns
+    /// `None` if no connection can be evicted.
     pub(super) fn admit(self: &Arc<Self>, address: IpAddr) -> Option<ConnectionPermit> {
         let (mut open, now) = (self.lock_connections(), Instant::now());
         let is_address_full =
@@ -132,7 +135,7 @@ pub(super) struct ConnectionPermit {
 }
 
 impl ConnectionPermit {
-    /// Whether the server has closed the connection. If not, the task is woken when it does.
+    /// Returns whether the server has closed the connection, and registers the current task to be woken on close.
     pub(super) fn poll_closed(&self, context: &Context<'_>) -> bool {
         self.close_signal.waker.register(context.waker());
         self.close_signal.is_closed.load(Ordering::Acquire)
@@ -145,7 +148,7 @@ impl Drop for ConnectionPermit {
     }
 }
 
-/// Refers to a connection, which may have been closed.
+/// A handle to a connection's entry in the connection table. The handle may outlive the connection.
 #[derive(Debug, Clone)]
 pub(super) struct ConnectionHandle {
     table: Arc<ConnectionTable>,
@@ -159,7 +162,7 @@ impl ConnectionHandle {
     }
 }
 
-/// Protects a connection from eviction until dropped.
+/// A guard for an in-flight request, which protects the request's connection from eviction until dropped.
 #[derive(Debug)]
 pub(super) struct RequestPermit {
     connection: ConnectionHandle,
@@ -167,7 +170,7 @@ pub(super) struct RequestPermit {
 }
 
 impl RequestPermit {
-    /// Counts the request as a subscription; `None` if that would use reserved capacity.
+    /// Marks the request as a subscription. Returns `None` if that would exceed a subscription limit.
     pub(super) fn into_subscription(mut self) -> Option<Self> {
         let ConnectionHandle { table, id } = &self.connection;
         let mut open = table.lock_connections();

@@ -4,11 +4,11 @@ use std::time::{Duration, SystemTime};
 
 use super::HealthReport;
 
-/// How long before the expiry the warning is raised.
+/// How long before a certificate expires the `certificate_expiring` warning is raised.
 const WARNING_PERIOD: Duration = Duration::from_secs(14 * 86_400);
 
-/// Adds the certificate expiry conditions to `report`. `expiry` is `None` without TLS. `authority` is the subject of a
-/// CA that expires before the process's own certificate.
+/// Adds the certificate expiry conditions to `report`. `expiry` is `None` without TLS. If a CA certificate expires
+/// before the process's own certificate, `authority` is that CA's subject name.
 pub(super) fn check(report: &mut HealthReport, expiry: Option<SystemTime>, authority: Option<&str>, now: SystemTime) {
     let describe = |verb: &str, expiry: SystemTime| {
         let time = humantime::format_rfc3339_seconds(expiry);

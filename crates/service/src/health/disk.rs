@@ -18,17 +18,18 @@ use seams::sync::Mutex;
 use super::HealthReport;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
-/// A disk counts as hung if one probe takes longer than this.
+/// The time after which an unfinished test write is reported as a hung disk.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The size of the test write. It is one block, so that no file system stores the content in the inode.
 const PROBE_BYTES: usize = 4_096;
-/// A disk with less free space than this counts as full, because a single bundle or database commit may not fit.
+/// The free space below which a disk is reported as full, because a single bundle or database commit may not fit.
 const FULL_THRESHOLD_BYTES: u64 = 1 << 20;
-/// Free space counts as low if it is below both this number of bytes and the capacity divided by `LOW_SPACE_DIVISOR`.
+/// The free space, in bytes, below which the low disk space warning is raised. The free space must also be below 5% of
+/// the capacity (see `LOW_SPACE_DIVISOR`).
 const LOW_THRESHOLD_BYTES: u64 = 1 << 30;
 const LOW_SPACE_DIVISOR: u64 = 20;
 
-/// The space of a file system, in bytes.
+/// The free space and capacity of a file system.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct DiskSpace {
     pub(crate) available: u64,
@@ -147,7 +148,8 @@ fn write_test_file(directory: &Path, synced_devices: &mut BTreeSet<u64>) -> io::
 
 fn unnamed_file(directory: &Path) -> io::Result<File> {
     match rustix::fs::open(directory, OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC, Mode::WUSR) {
-        // some file systems, such as NFS, cannot create a file without a name
+        // Fall back to creating and unlinking a named file, because some file systems, such as NFS, do not support
+        // `O_TMPFILE`.
         Err(Errno::OPNOTSUPP | Errno::ISDIR | Errno::INVAL) => {
             let path = directory.join(".write-test");
             let file = File::create(&path)?;

@@ -1,14 +1,14 @@
-//! Counts events that raise a warning for a while, such as a dropped log line.
+//! Counts incidents, such as dropped log lines, that raise a temporary health warning.
 
 use std::sync::MutexGuard;
 use std::time::{Duration, Instant};
 
 use seams::sync::Mutex;
 
-/// How long the warning stays active: longer than a usual scrape interval.
+/// How long a health warning stays active after the latest incident. It exceeds a typical Prometheus scrape interval.
 const WARNING_DURATION: Duration = Duration::from_secs(60);
 
-/// The number of events, and the time of the latest.
+/// Counts incidents of one kind, such as refused connections, and records the time of the latest incident.
 #[derive(Debug)]
 pub(crate) struct IncidentCounter(Mutex<(u64, Option<Instant>)>);
 

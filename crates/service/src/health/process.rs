@@ -35,7 +35,8 @@ impl ProcessHealth {
         self.disk.watch(directory, subdirectories)
     }
 
-    /// The current conditions, to which a role adds its own.
+    /// Returns a report of the health conditions that are common to all processes. The caller adds role-specific
+    /// conditions.
     pub fn report(&self) -> HealthReport {
         let mut report = HealthReport::default();
         let authority = self.identity().and_then(Identity::expiring_authority);

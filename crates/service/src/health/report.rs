@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-/// The effect of a condition.
+/// The severity of a health condition, which determines whether the readiness probe fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Severity {
@@ -21,28 +21,31 @@ impl Severity {
     }
 }
 
-/// An active condition.
+/// An active health condition, such as a full disk or an expiring certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Condition<'a> {
     /// A stable identifier in snake case, used as a metric label.
     pub name: &'static str,
     /// The condition's effect on readiness.
     pub severity: Severity,
-    /// The cause and the remedy. It is served without authentication, so it must not contain ledger data.
+    /// A message that gives the condition's cause and remedy. It is served without authentication, so it must not
+    /// contain ledger data.
     pub message: &'a str,
 }
 
-/// All conditions that were checked, active or not.
+/// The results of a process's health checks, including both active and inactive conditions.
 #[derive(Debug, Clone, Default)]
 pub struct HealthReport(Vec<(&'static str, Severity, Option<String>)>);
 
 impl HealthReport {
-    /// Adds a condition that fails readiness. It is active if there is a message.
+    /// Adds a health condition that fails the readiness probe while active. The condition is active if `message` is
+    /// `Some`.
     pub fn add_not_ready(&mut self, name: &'static str, message: Option<String>) {
         self.0.push((name, Severity::NotReady, message));
     }
 
-    /// Adds a condition that only warns. It is active if there is a message.
+    /// Adds a health condition that raises a warning without affecting readiness. The condition is active if `message`
+    /// is `Some`.
     pub fn add_warning(&mut self, name: &'static str, message: Option<String>) {
         self.0.push((name, Severity::Warning, message));
     }
@@ -54,7 +57,7 @@ impl HealthReport {
         })
     }
 
-    /// The active conditions that fail readiness.
+    /// Returns the active conditions that make the readiness probe fail.
     pub fn blocking_conditions(&self) -> impl Iterator<Item = Condition<'_>> {
         self.active_conditions().filter(|condition| condition.severity == Severity::NotReady)
     }

@@ -1,4 +1,4 @@
-//! `GET` and `PUT /log-level`, for operators, on every role.
+//! Serves `GET` and `PUT /log-level`, which let operators read and change the log level of any server process.
 
 use axum::body::to_bytes;
 use axum::extract::Request;

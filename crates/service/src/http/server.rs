@@ -1,4 +1,4 @@
-//! The servers of a process, and their joint shutdown.
+//! Runs a process's HTTP and gRPC servers, and shuts them down gracefully together.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -27,13 +27,13 @@ use crate::connections::{ConnectionTable, LimitedListener, connections_max, rais
 
 /// How long running calls may take after shutdown begins.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the headers of a connection's first request may take.
+/// The timeout for receiving the headers of a connection's first request.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long an idle connection stays open. Load balancers keep idle connections for up to ten minutes. If the node
 /// closed a connection sooner, the close could race with the next request, and the balancer would return 502.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(11 * 60);
 
-/// The HTTP server of a process that serves nothing else.
+/// A standalone HTTP server, for a process that has no gRPC server.
 #[derive(Debug)]
 pub struct HttpServer {
     address: SocketAddr,
@@ -41,10 +41,10 @@ pub struct HttpServer {
 }
 
 impl HttpServer {
-    /// Serves routes at `listen`, over TLS if there is an identity.
+    /// Starts serving `router` on the address `listen`. Uses TLS if `identity` is given.
     ///
     /// # Errors
-    /// If the address cannot be bound; the message says what to do.
+    /// Fails if the address cannot be bound. The error message gives the remedy.
     #[compiled_once]
     pub async fn serve(listen: SocketAddr, router: Router, identity: Option<&Identity>) -> anyhow::Result<Self> {
         let listener = bind(listen, "--http-listen").await?;
@@ -70,13 +70,13 @@ impl HttpServer {
 /// Binds a TCP listener to `address`. The error message names `flag` as the setting to change.
 ///
 /// # Errors
-/// If the address cannot be bound; the message says what to do.
+/// Fails if the address cannot be bound. The error message gives the remedy.
 pub async fn bind(address: SocketAddr, flag: &str) -> anyhow::Result<TcpListener> {
     let bound = TcpListener::bind(address).await;
     bound.with_context(|| format!("cannot listen on {address}: choose another {flag} (port 0 picks a free port)"))
 }
 
-/// Servers that run until they are stopped or this is dropped.
+/// A group of server tasks that run until the group is stopped or dropped.
 #[derive(Debug, Default)]
 pub struct Servers {
     stop: watch::Sender<bool>,
@@ -91,13 +91,14 @@ impl Servers {
         server: impl FnOnce(LimitedListener) -> F,
     ) {
         let table = connections.table();
-        // outside the task group, so that a shutdown lets running calls finish instead of aborting them
+        // Spawn outside the node's task group, so that a shutdown lets running calls finish instead of aborting them.
         self.tasks.push((tokio::spawn(server(connections)), table));
     }
 
-    /// Runs an HTTP server, over TLS if there is an identity.
+    /// Spawns an HTTP server for `router` on `listener`. Uses TLS if `identity` is given.
     pub fn spawn_http(&mut self, listener: TcpListener, router: Router, identity: Option<&Identity>) {
-        // the HTTP server enforces its own deadline for the first bytes of HTTP/1
+        // Pass 0 to disable the listener's timeout for a connection's first bytes, because the HTTP server enforces its
+        // own deadline for the first request.
         let connections = LimitedListener::new(listener, connections_max(raise_open_file_limit()), 0)
             .with_tls(identity.cloned(), ApplicationProtocol::Http);
         let router = router.layer(axum::middleware::map_response(disable_proxy_buffering));
@@ -146,7 +147,8 @@ async fn serve(connections: LimitedListener, router: Router, stop: impl Future<O
     let graceful = GracefulShutdown::new();
     let mut stop = std::pin::pin!(stop);
     loop {
-        // if `stop` wins, a connection that is just being accepted is lost, but no request on it has been read
+        // Cancelling `accept` on shutdown may drop a new connection, which is safe because no request has been read
+        // from it.
         let connection = tokio::select! {
             connection = connections.accept() => connection,
             () = &mut stop => break,

@@ -55,7 +55,7 @@ where
         let response = self.0.call(request);
         Box::pin(async move {
             let response = response.await?;
-            // a call that fails at once has its status in the headers
+            // Read the status from the headers, where gRPC puts it if a call fails immediately.
             call.read_status(Some(response.headers()));
             Ok(response.map(|body| {
                 Body::new(body.map_frame(move |frame| {
@@ -67,7 +67,8 @@ where
     }
 }
 
-/// Records a call when it is dropped. A call that ends without a status was cancelled.
+/// A guard that records a gRPC call's duration and status when dropped. A call without a status is counted as
+/// cancelled.
 struct InFlightCall {
     metrics: &'static MethodMetrics,
     started_at: Instant,
@@ -99,7 +100,7 @@ impl Drop for InFlightCall {
     }
 }
 
-/// Writes the series of all methods that have been called; nothing in a process that has served no call.
+/// Writes the metrics of every gRPC method that has been called. Writes nothing if the process has served no calls.
 pub(super) fn write(writer: &mut MetricsWriter<'_>) -> fmt::Result {
     let (mut started, mut handled, mut durations) = (Vec::new(), Vec::new(), Vec::new());
     for (path, metrics) in METHODS.iter().filter(|(_, metrics)| metrics.started.get() > 0) {

@@ -1,4 +1,4 @@
-//! The metrics that Prometheus' client libraries give every process, under their usual names.
+//! The standard Prometheus `process_*` metrics: CPU time, start time, memory and open files.
 
 use std::fmt;
 use std::time::Duration;

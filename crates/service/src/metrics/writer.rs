@@ -1,4 +1,4 @@
-//! Writes metrics, one family after another.
+//! Encodes counters, gauges and histograms as Prometheus metric families.
 
 use std::fmt;
 use std::time::Duration;
@@ -11,13 +11,13 @@ use prometheus_client::registry::Unit;
 use seams::meters::{BOUNDS, Distribution};
 use seams::saturating;
 
-/// The labels of one series, with their values.
+/// The label names and values of one Prometheus time series.
 pub type Labels<'a> = Vec<(&'a str, String)>;
 
-/// The series of one family.
+/// The time series of one metric family, each as its labels and its value.
 pub type Series<'a, T> = [(Labels<'a>, T)];
 
-/// Encodes metric families. A unit becomes the suffix of the name.
+/// Encodes Prometheus metric families. A metric's unit, if any, is appended to its name.
 #[derive(Debug)]
 pub struct MetricsWriter<'a> {
     encoder: DescriptorEncoder<'a>,
@@ -38,23 +38,23 @@ impl<'a> MetricsWriter<'a> {
         self.encoder.encode_descriptor(name, help, unit, metric_type)
     }
 
-    /// A counter without a unit.
+    /// Writes a counter that has no unit.
     pub fn counter(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {
         ConstCounter::new(value).encode(self.family(name, None, help, MetricType::Counter)?)
     }
 
-    /// A counter of bytes.
+    /// Writes a counter measured in bytes.
     pub fn bytes_counter(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {
         ConstCounter::new(value).encode(self.family(name, Some(&Unit::Bytes), help, MetricType::Counter)?)
     }
 
-    /// A counter of seconds.
+    /// Writes a counter measured in seconds.
     pub fn seconds_counter(&mut self, name: &str, help: &str, value: Duration) -> fmt::Result {
         let family = self.family(name, Some(&Unit::Seconds), help, MetricType::Counter)?;
         ConstCounter::new(value.as_secs_f64()).encode(family)
     }
 
-    /// Counters of seconds with labels.
+    /// Writes a family of labelled counters measured in seconds.
     pub fn seconds_counters(&mut self, name: &str, help: &str, values: &Series<'_, Duration>) -> fmt::Result {
         let mut family = self.family(name, Some(&Unit::Seconds), help, MetricType::Counter)?;
         values.iter().try_for_each(|(labels, value)| {
@@ -62,7 +62,7 @@ impl<'a> MetricsWriter<'a> {
         })
     }
 
-    /// Counters with labels.
+    /// Writes a family of labelled counters that have no unit.
     pub fn counters(&mut self, name: &str, help: &str, values: &Series<'_, u64>) -> fmt::Result {
         let mut family = self.family(name, None, help, MetricType::Counter)?;
         for (labels, value) in values {
@@ -71,35 +71,36 @@ impl<'a> MetricsWriter<'a> {
         Ok(())
     }
 
-    /// A gauge without a unit.
+    /// Writes a gauge that has no unit.
     pub fn gauge(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {
         gauge(value).encode(self.family(name, None, help, MetricType::Gauge)?)
     }
 
-    /// A gauge of bytes.
+    /// Writes a gauge measured in bytes.
     pub fn bytes_gauge(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {
         gauge(value).encode(self.family(name, Some(&Unit::Bytes), help, MetricType::Gauge)?)
     }
 
-    /// A gauge of a ratio.
+    /// Writes a gauge whose value is a ratio.
     pub fn ratio_gauge(&mut self, name: &str, help: &str, value: f64) -> fmt::Result {
-        // Prometheus uses the unit "ratio"; the crate's own unit is the plural
+        // Use a custom unit, because the Prometheus convention is "ratio" and the client library's built-in unit is
+        // "ratios".
         let unit = Unit::Other("ratio".to_owned());
         ConstGauge::new(value).encode(self.family(name, Some(&unit), help, MetricType::Gauge)?)
     }
 
-    /// A gauge of seconds.
+    /// Writes a gauge measured in seconds.
     pub fn seconds_gauge(&mut self, name: &str, help: &str, value: Duration) -> fmt::Result {
         let family = self.family(name, Some(&Unit::Seconds), help, MetricType::Gauge)?;
         ConstGauge::new(value.as_secs_f64()).encode(family)
     }
 
-    /// Gauges with labels.
+    /// Writes a family of labelled gauges that have no unit.
     pub fn gauges(&mut self, name: &str, help: &str, values: &Series<'_, u64>) -> fmt::Result {
         self.gauges_with_unit(None, name, help, values)
     }
 
-    /// Gauges of bytes, with labels.
+    /// Writes a family of labelled gauges measured in bytes.
     pub fn bytes_gauges(&mut self, name: &str, help: &str, values: &Series<'_, u64>) -> fmt::Result {
         self.gauges_with_unit(Some(&Unit::Bytes), name, help, values)
     }
@@ -118,7 +119,7 @@ impl<'a> MetricsWriter<'a> {
         Ok(())
     }
 
-    /// Gauges of seconds, with labels.
+    /// Writes a family of labelled gauges measured in seconds.
     pub fn seconds_gauges(&mut self, name: &str, help: &str, values: &Series<'_, Duration>) -> fmt::Result {
         let mut family = self.family(name, Some(&Unit::Seconds), help, MetricType::Gauge)?;
         for (labels, value) in values {
@@ -127,12 +128,12 @@ impl<'a> MetricsWriter<'a> {
         Ok(())
     }
 
-    /// A histogram of seconds.
+    /// Writes a histogram of durations, in seconds.
     pub fn histogram(&mut self, name: &str, help: &str, values: &Distribution) -> fmt::Result {
         encode_histogram(self.family(name, Some(&Unit::Seconds), help, MetricType::Histogram)?, values)
     }
 
-    /// Histograms of seconds, with labels.
+    /// Writes a family of labelled histograms of durations, in seconds.
     pub fn histograms(&mut self, name: &str, help: &str, values: &Series<'_, Distribution>) -> fmt::Result {
         let mut family = self.family(name, Some(&Unit::Seconds), help, MetricType::Histogram)?;
         for (labels, value) in values {
@@ -143,13 +144,13 @@ impl<'a> MetricsWriter<'a> {
 }
 
 fn encode_histogram(mut metric: MetricEncoder<'_>, values: &Distribution) -> fmt::Result {
-    // the last bucket has no upper bound
+    // Append infinity as the upper bound of the overflow bucket.
     let bounds = BOUNDS.iter().map(Duration::as_secs_f64).chain([f64::INFINITY]);
     let buckets: Vec<(f64, u64)> = bounds.zip(values.buckets().iter().copied()).collect();
     metric.encode_histogram::<NoLabelSet>(values.sum().as_secs_f64(), values.count(), &buckets, None)
 }
 
-/// Gauges are signed 64-bit numbers. No value here comes near their limit.
+/// Converts a value to a gauge, saturating at `i64::MAX`. No real metric comes near that limit.
 fn gauge(value: u64) -> ConstGauge<i64> {
     ConstGauge::new(saturating::to_i64(value))
 }

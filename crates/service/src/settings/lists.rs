@@ -1,4 +1,5 @@
-//! Lists written as one string: `1=host:port,2=host:port` and `host:port,host:port`. A configuration file may also use arrays.
+//! Parses list settings such as `1=host:port,2=host:port` and `host:port,host:port`. A configuration file may also use
+//! arrays.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -87,7 +88,7 @@ fn comma_separated(list: &Value) -> Result<String, String> {
     Ok(items.ok_or("expected a list: write an array of strings, or one comma-separated string")?.join(","))
 }
 
-/// Accepts `host:port` with a port above 0.
+/// Parses an address of the form `host:port`. The port must not be 0.
 fn parse_address(text: &str) -> Result<Address, String> {
     let port = text.rsplit_once(':').filter(|(host, _)| !host.is_empty()).map(|(_, port)| port.parse::<u16>());
     match port {

@@ -3,7 +3,7 @@
 use bytesize::ByteSize;
 use serde::{Deserialize, Deserializer, de};
 
-/// Parses `1048576`, `512MiB` or `100 MB/s`.
+/// Parses a size or rate, such as `1048576`, `512MiB` or `100 MB/s`, into a number of bytes.
 ///
 /// # Errors
 /// If the text is not a size, or the size does not fit.

@@ -1,4 +1,4 @@
-//! A bounded queue between the threads that log and the log's output, so that a stalled log collector blocks nothing.
+//! A bounded queue of log lines, which prevents a stalled log collector from blocking the threads that log.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -46,7 +46,7 @@ impl LogQueue {
         self.changed.notify_all();
     }
 
-    /// Waits for a line and writes it.
+    /// Blocks until a log line is queued, and writes that line to `output`.
     pub(super) fn write_next(&self, output: &mut impl Write) {
         let line = self
             .changed

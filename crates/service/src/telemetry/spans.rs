@@ -1,4 +1,4 @@
-//! Exports spans by OTLP over gRPC if the environment names an endpoint, without ever delaying the node.
+//! Exports trace spans over OTLP/gRPC if an endpoint is set in the environment. Exporting never blocks the node.
 //!
 //! Finished spans are queued, and a separate thread sends them in batches. Spans are dropped if the queue is full. The
 //! standard OpenTelemetry environment variables configure the export (docs/operating/observability.md). The `tls` crate
@@ -33,7 +33,7 @@ use tonic::transport::Endpoint;
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The default capacity of the span queue, including the spans being sent. It equals OpenTelemetry's default.
 const QUEUED_MAX_DEFAULT: usize = 2_048;
-/// The environment variable for the size of the queue.
+/// The environment variable that sets the capacity of the span queue.
 const QUEUED_MAX_VARIABLE: &str = "OTEL_BSP_MAX_QUEUE_SIZE";
 
 static EXPORT: OnceLock<SpanExport> = OnceLock::new();
@@ -44,30 +44,30 @@ struct SpanExport {
     counters: Arc<SpanCounters>,
 }
 
-/// Counts spans by what happened to them.
+/// The shared counters of queued, sent, failed and dropped trace spans.
 #[derive(Debug, Default)]
 struct SpanCounters {
-    /// Spans that wait or are being sent.
+    /// The number of spans that are queued or being sent.
     queued: AtomicUsize,
     sent: Counter,
     failed: Counter,
     dropped: Counter,
 }
 
-/// Counters of the spans that ended in this process.
+/// A snapshot of this process's span export counters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SpanMetrics {
-    /// Spans that wait or are being sent.
+    /// The number of spans that are queued or being sent.
     pub queued: usize,
-    /// Spans that the collector accepted.
+    /// The number of spans that the collector accepted.
     pub sent: u64,
-    /// Spans that are lost because sending them failed.
+    /// The number of spans that were lost because sending them failed.
     pub failed: u64,
-    /// Spans that were dropped because the queue was full.
+    /// The number of spans that were dropped because the queue was full.
     pub dropped: u64,
 }
 
-/// The current counters; all zero if traces are off.
+/// Returns a snapshot of the span export counters, which are all zero if tracing is disabled.
 #[must_use]
 pub fn span_metrics() -> SpanMetrics {
     let Some(SpanExport { counters, .. }) = EXPORT.get() else { return SpanMetrics::default() };
@@ -79,7 +79,7 @@ pub fn span_metrics() -> SpanMetrics {
     }
 }
 
-/// Why spans cannot be exported.
+/// An error that prevents the span exporter from starting.
 #[derive(Debug, thiserror::Error)]
 enum ExporterFault {
     #[error("https:// needs the certificate of the collector's CA: set OTEL_EXPORTER_OTLP_CERTIFICATE to its file")]
@@ -97,12 +97,14 @@ fn env_var(name: &str) -> Option<String> {
     env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// The value of the variable for traces, or else of the one for all OTLP signals.
+/// Reads the trace-specific environment variable `traces`, or the general OTLP variable `fallback` if the first is
+/// unset or empty.
 fn traces_env_var(traces: &str, fallback: &str) -> Option<String> {
     env_var(traces).or_else(|| env_var(fallback))
 }
 
-/// Starts to export spans if the environment names an endpoint for them. Must be called on the runtime, once per process.
+/// Starts exporting spans if an OTLP endpoint is set in the environment. Call this once per process, from the Tokio
+/// runtime.
 pub fn init_traces(role: &str) {
     let env_equals = |name: &str, value: &str| env_var(name).is_some_and(|found| found.eq_ignore_ascii_case(value));
     let endpoint = traces_env_var(OTEL_EXPORTER_OTLP_TRACES_ENDPOINT, OTEL_EXPORTER_OTLP_ENDPOINT);
@@ -163,7 +165,8 @@ fn tls_connector() -> Result<Connector, ExporterFault> {
     Ok(Connector::to_external_service(Identity::calling(files)?))
 }
 
-/// The attributes of all spans of this process. The environment may add some, or replace the service name.
+/// Builds the OpenTelemetry resource, whose attributes apply to all spans of this process. Environment variables may
+/// add attributes or override the service name.
 fn resource(role: &str) -> Resource {
     let resource = Resource::builder()
         .with_attribute(KeyValue::new("service.version", env!("CARGO_PKG_VERSION")))

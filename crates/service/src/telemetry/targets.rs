@@ -44,7 +44,8 @@ const MOVED_MODULES: &[(&str, &str)] = &[
     ("seriatim::backups", "backup"),
 ];
 
-/// Follows each directive for a moved module with the same directive for the module's current path.
+/// Expands log filter directives: after each directive that targets a module's former path, adds a copy that targets
+/// its current path.
 pub(super) fn with_current_targets(directives: &str) -> String {
     let expanded =
         directives.split(',').flat_map(|directive| [Some(directive.to_owned()), translate(directive.trim())]);

@@ -1,4 +1,4 @@
-//! Stores the history filter in two disposable files, so that it survives a restart or a crash.
+//! Saves the Bloom filter of stored ids in two cache files, so that the filter survives a restart or a crash.
 //!
 //! Each flush appends one record with its new ids and a few whole shards, chosen round-robin. Once a file has every
 //! shard, the other file is started afresh. The cost is therefore proportional to the ingest rate, and no flush writes
@@ -25,13 +25,14 @@ use crate::{retained_references, tables};
 
 pub(super) const FILES: [&str; 2] = ["history-0.filter", "history-1.filter"];
 const FORMAT_TAG: &[u8; 16] = b"history filter 1";
-/// Records are aligned for direct I/O.
+/// The block size to which journal records are padded, as direct I/O requires.
 const BLOCK_BYTES: usize = 4_096;
 const HEADER_BYTES: usize = 36;
-/// The ratio of shard bytes to id bytes in a journal record. A higher ratio writes more, and shortens the replay at
-/// startup.
+/// The number of bytes of filter shards that a journal record saves for each byte of new ids. A higher ratio causes
+/// more disk writes, but shortens the replay at startup.
 const SHARD_RATIO: usize = 2;
-/// A record takes no further unsaved shards once it has this many words (16 MiB).
+/// The soft size limit of a journal record, in 64-bit words (16 MiB). Unsaved Bloom filter shards that do not fit are
+/// written in later records.
 const RECORD_WORDS_MAX: usize = 2 << 20;
 
 /// A hash that identifies the tables' contents, used to chain journal records.
@@ -41,7 +42,7 @@ type TablesHash = [u8; 32];
 struct Record {
     /// The sequence number of the journal file, incremented each time a file is started.
     cycle: u64,
-    /// The first shard that this file does not have yet.
+    /// The number of the next shard to write to this journal file in round-robin order.
     next_shard: u16,
     hash_before: TablesHash,
     hash_after: TablesHash,
@@ -60,7 +61,8 @@ pub(super) struct Journal {
 }
 
 impl Journal {
-    /// Opens the journal and replays its files. A returned shard is `None` if the files do not prove it to be complete.
+    /// Opens the journal and rebuilds the Bloom filter's shards from its files. A shard is returned as `None` if it
+    /// might be missing ids.
     pub(super) fn open(kv: &dyn KvStore) -> Result<(Self, Vec<Option<Shard>>), StorageFault> {
         let (mut journal, mut shards) = (Self::default(), Vec::from_iter((0..SHARDS).map(|_| None)));
         let mut cycles = FILES.map(|file| read_record(kv, file, 0).map(|(first, _)| first.cycle));
@@ -84,7 +86,8 @@ impl Journal {
         Ok((journal, shards))
     }
 
-    /// Appends the record of a flush. A failure only breaks the chain, so later flushes save all shards again.
+    /// Appends a record with the ids that a flush added. A failed write is not fatal: it invalidates the earlier
+    /// records, and later flushes save all shards again.
     pub(super) fn append(&mut self, kv: &dyn KvStore, filter: &KeyFilter, ids: Vec<Fingerprint>) {
         if self.try_append(kv, filter, ids).is_err() {
             self.tables_hash = TablesHash::default();
@@ -120,7 +123,8 @@ impl Journal {
         Ok(())
     }
 
-    /// Copies the next shards until they have `words_min` words, and also the shards that are not saved yet.
+    /// Returns copies of the Bloom filter shards to save in the next journal record. Shards are taken round-robin until
+    /// they total `words_min` words. Shards that have not been saved yet are also included.
     fn take_shards(&mut self, filter: &KeyFilter, words_min: usize) -> Vec<(u16, usize, Vec<u64>)> {
         let (mut taken, mut round_robin_words, mut words) = (Vec::new(), 0, 0);
         for number in 0..SHARDS {
@@ -156,8 +160,9 @@ impl Record {
     }
 }
 
-/// Hashes the core row, which includes the head, and the row of the first retained batch. In all releases, every write
-/// that adds ids changes one of these rows.
+/// Returns a hash that changes whenever ids are added to the tables. It covers the ledger metadata row, which includes
+/// the head, and the row of the first retained batch. In all releases, every write that adds ids changes one of these
+/// rows.
 fn tables_hash(kv: &dyn KvStore) -> Result<TablesHash, StorageFault> {
     let [core, pruned] =
         [tables::CORE_KEY, retained_references::FIRST_RETAINED_BATCH_KEY].map(|key| kv.get(Table::Meta, key));

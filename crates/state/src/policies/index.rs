@@ -1,4 +1,5 @@
-//! Which parties have a policy, and a cache of the states that were read recently. Both are bounded, and change no outcome.
+//! An in-memory index of the parties that have a signing policy, and a cache of recently read policy states. Both are
+//! bounded in size, and neither affects outcomes.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use seams::sync::RwLock;
 /// The maximum number of parties in the index, which then takes 86 MB. Further parties are looked up in the cache or on
 /// disk.
 const INDEXED_PARTIES_MAX: usize = if cfg!(test) { 4 } else { 1_800_000 };
-/// The size of each half of the cache. A 2-of-3 policy takes about a kilobyte.
+/// The maximum number of entries in each of the policy cache's two segments. A 2-of-3 policy takes about a kilobyte.
 const GENERATION_ENTRIES_MAX: usize = 16_384;
 
 type Checksum = [u8; 8];
@@ -22,8 +23,8 @@ pub(crate) struct PolicyIndex {
     /// The checksum of each party's current state, so that a row cannot vanish or change unnoticed while the node runs.
     checksums: HashMap<Party, Checksum>,
     is_incomplete: bool,
-    /// Two generations of cached policy states, newest first. When the newer generation is full, it replaces the older
-    /// one.
+    /// The cached policy states in two segments, newer first. When the newer segment is full, it replaces the older
+    /// segment.
     cache: RwLock<[Generation; 2]>,
 }
 
@@ -32,7 +33,7 @@ fn checksum(row: &[u8]) -> Checksum {
 }
 
 impl PolicyIndex {
-    /// Records the row of a party's current state.
+    /// Records the checksum of a party's new policy state `row`, and evicts the party's old state from the cache.
     pub(super) fn insert(&mut self, party: Party, row: &[u8]) {
         if self.checksums.len() < INDEXED_PARTIES_MAX || self.checksums.contains_key(&party) {
             self.checksums.insert(party, checksum(row));
@@ -44,7 +45,8 @@ impl PolicyIndex {
         }
     }
 
-    /// False only if the party has no policy.
+    /// Returns whether the party may have a signing policy. False positives occur once the index has overflowed, but
+    /// false negatives never do.
     pub(super) fn may_have_policy(&self, party: &Party) -> bool {
         self.is_incomplete || self.checksums.contains_key(party)
     }

@@ -1,4 +1,5 @@
-//! Tests that the ledger records whether an asset was used before it was described.
+//! Tests that the ledger records whether an asset was used before its issuer published its description (name and
+//! decimal places).
 
 use ledger::entry::{ConfigurationChange, LogPayload};
 use ledger::transaction::SupplyChange;
@@ -7,7 +8,8 @@ use storage::{KvStore, Table, WriteOptions};
 
 use crate::support::{TestReplica, all_holdings, asset, issue, key, restore_snapshot, transaction, with_expiry};
 
-/// Applies steps that are separated by spaces. Transactions that are joined by `+` share a batch.
+/// Runs a script of space-separated step names on a new replica, and returns the replica. Transactions joined by `+`
+/// are submitted in one batch.
 fn run_steps(steps: &str) -> TestReplica {
     let mut replica = TestReplica::new();
     replica.raise_protocol();
@@ -69,7 +71,8 @@ fn prune(replica: &mut TestReplica) {
     replica.compact();
 }
 
-/// Simulates an upgrade from a release without the first-use index, by deleting the index rows and reopening the state.
+/// Simulates an upgrade from a release that did not index the first use of each asset, by deleting the index rows and
+/// reopening the state.
 fn upgrade(replica: &mut TestReplica) {
     replica.state().flush().unwrap();
     let rows = replica.rows(Table::Meta);

@@ -1,4 +1,4 @@
-//! Provers' attestations: their chains, alarms, pages and pruning.
+//! Tests how the ledger state stores provers' attestations: chain validation, alarms, pagination and pruning.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use storage::Table;
 
 use crate::support::{TestReplica, identity, issue, key, restore_snapshot, with_expiry};
 
-/// A prover of a replica's ledger, without a solver.
+/// A mock prover that replays a replica's batches and signs attestations without running a solver.
 pub(crate) struct TestProver {
     key: SigningKey,
     replay: Replay,
@@ -28,7 +28,7 @@ impl TestProver {
         Self { key: key(number), replay, last_hash: Attestation::NONE }
     }
 
-    /// Returns findings with this verdict for all batches that the prover has not replayed yet.
+    /// Replays all new batches, and returns an unsigned attestation (`Findings`) for them with the given `verdict`.
     fn findings(&mut self, state: &LedgerState, verdict: Verdict) -> Findings {
         self.findings_up_to(state, state.head().batch, verdict)
     }
@@ -173,8 +173,8 @@ fn an_attestation_that_does_not_continue_a_configured_provers_chain_is_refused()
     assert!(!replica.state().is_last_attestation(&first));
 }
 
-/// Offers three attestations that a configured prover signed but that do not continue its last one. Returns those
-/// accepted.
+/// Submits three correctly signed attestations that do not continue the prover's chain. Returns the names of the cases
+/// that the replica wrongly accepts.
 fn accepted_out_of_chain() -> Vec<&'static str> {
     let mut replica = TestReplica::new();
     replica.apply(LogPayload::Configure(ConfigurationChange::AddProvers(vec![key(50).party()])));
@@ -246,7 +246,8 @@ fn a_refutation_or_a_contradicting_proof_is_an_alarm_until_its_prover_is_removed
     }
 }
 
-/// Attesting to a batch without proving it does not count, nor does any proof after such a gap.
+/// Checks that `attested_batch` stops before the first batch that a prover failed to prove, even if that prover proves
+/// later batches.
 #[test]
 fn only_batches_proved_without_a_gap_count_as_attested() {
     let refuted = Verdict::Refuted(Box::new(Counterexample::new(Invariant::Outcome, "a node is faulty")));
@@ -319,7 +320,8 @@ fn attestations_of_pruned_batches_are_deleted() {
     assert_eq!(replica.state().proof_status().attestations, 100);
 }
 
-/// A prover that was offline for long can still attest, even to batches that were pruned since.
+/// Checks that a prover can submit an attestation after a long outage, even if the attested batches have since been
+/// pruned.
 #[test]
 fn an_attestation_of_batches_that_were_pruned_long_ago_is_accepted() {
     let mut replica = TestReplica::new();
@@ -339,7 +341,8 @@ fn an_attestation_of_batches_that_were_pruned_long_ago_is_accepted() {
     assert_eq!(replica.attest(&late), Ok(()));
 }
 
-/// In a quiet ledger, attestations may be all there is to prune. One flush removes all of them.
+/// Checks that a single flush deletes all attestations of pruned batches. On a quiet ledger, attestations may be the
+/// only rows to prune.
 #[test]
 fn one_flush_deletes_thousands_of_attestations_of_pruned_batches() {
     let mut replica = TestReplica::new();
@@ -395,7 +398,7 @@ fn a_page_of_attestations_is_limited_in_bytes() {
     assert_eq!(pages, [vec![1, 2], vec![3, 4], vec![5, 6], vec![7]]);
 }
 
-/// Joins findings about single batches into findings about a range.
+/// Combines unsigned single-batch attestations (`Findings`) into one that covers the range `batches`.
 pub(crate) fn join_findings(singles: &[Findings], batches: std::ops::RangeInclusive<usize>) -> Findings {
     let run = &singles[batches.start() - 1..*batches.end()];
     let (first, last) = (&run[0], &run[run.len() - 1]);
@@ -406,8 +409,9 @@ pub(crate) fn join_findings(singles: &[Findings], batches: std::ops::RangeInclus
     findings
 }
 
-/// An attestation may cover 1,024 batches while others cover one. A contradicting attestation can therefore end
-/// thousands of rows after the first relevant one. It must be found whether those rows are in memory or on disk.
+/// Checks that a contradiction between attestations is found whether their rows are in memory or on disk. One
+/// attestation can cover 1,024 batches, so its row can be thousands of rows away from the other attestations of the
+/// same batch.
 #[test]
 fn replicas_find_the_same_contradiction_however_often_they_flush() {
     const WIDTH: usize = 600;

@@ -1,4 +1,4 @@
-//! Pruning retains the evidence that the required provers need, and releases it once they have proved it.
+//! Tests that batches are retained as evidence until the required provers have proved them, and are pruned afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -21,18 +21,18 @@ use crate::exports::{compute_hashes, import};
 use crate::governance::{set_governors, sign_change, try_configure, ungoverned_replica};
 use crate::support::{TestReplica, issue, key, proptest_cases, restore_snapshot, with_expiry};
 
-/// A number of batches that spans more than one retention period.
+/// The number of batches to add so that log time advances by more than the tests' 10-second retention period.
 const RETENTION_BATCHES: u64 = 12;
 
-/// A pruning ledger whose provers can attest any batch with any verdict.
+/// A test ledger with pruning enabled, whose mock provers can attest any batch with any verdict.
 struct ProvedLedger {
     replica: TestReplica,
     checker: TestProver,
-    /// The findings about each batch.
+    /// An unsigned attestation for each batch, in batch order.
     findings: Vec<Findings>,
-    /// Maps each batch to the first batch of the retained history just after it was applied.
+    /// The earliest batch of the retained history at the time that each batch was applied, keyed by the applied batch.
     history_starts: BTreeMap<u64, u64>,
-    /// Each prover's last attestation and batch.
+    /// The hash and last batch of the newest attestation in each prover's chain, keyed by the prover's key seed.
     chains: BTreeMap<u8, (Hash, u64)>,
 }
 
@@ -184,7 +184,7 @@ fn an_outage_of_many_periods_loses_no_evidence_and_the_disk_is_freed_afterwards(
         .for_each(|batch| redone.redo(&ledger.state().evidence(batch).unwrap().unwrap()).unwrap());
     assert_serves_evidence(&redone, first);
 
-    // a replica that receives the rows has the same evidence and the same hashes
+    // Check that a replica that imports the exported state has the same evidence and the same state hashes.
     let export_of = |state: &LedgerState| state.export_current().map(|()| state.exports().pop().unwrap()).unwrap();
     let (export, receiver) = (export_of(ledger.state()), TestReplica::new());
     import(receiver.state(), &export, &StatePart::ALL).unwrap();
@@ -236,7 +236,7 @@ fn pruning_waits_only_with_provers_and_from_protocol_10_on() {
         ledger.add_batches(2 * RETENTION_BATCHES);
         ledger.catch_up(10);
         ledger.restart();
-        // the new prover may have no checkpoint yet
+        // The evidence must still be retained, because the new prover may not have saved a checkpoint yet.
         assert_serves_evidence(ledger.state(), first);
         ledger.change(RemoveProvers(parties(&[10])));
         ledger.add_batches(RETENTION_BATCHES);
@@ -286,8 +286,8 @@ fn a_gap_cannot_be_skipped_and_stays_auditable_after_it_is_closed() {
         ledger.attest(11, gap + 1..=gap + 1, Verdict::Proved);
         ledger.change(RemoveProvers(parties(&[10])));
         assert_eq!(ledger.attested_batch() > gap, protocol == Protocol::PRIVACY);
-        // Protocol 9 does not record a key's first batch, so after a refutation protocol 12 would count that batch as
-        // unproved too.
+        // Upgrade a protocol 9 ledger only to `POLICIES`. Protocol 9 does not record the first batch that a prover
+        // attested, so after a refutation protocol 12 would count that batch as unproved too.
         ledger.replica.raise_protocol_to(if protocol == Protocol::PRIVACY {
             Protocol::POLICIES
         } else {
@@ -338,7 +338,8 @@ fn only_the_governors_override_the_wait_on_a_governed_ledger() {
     ledger.restart();
     assert!(ledger.state().prunes_unattested());
 
-    // earlier releases decode the override as one more prover key
+    // Check that earlier releases can still decode the settings. They read the `prunes_unattested` flag as an extra
+    // prover key.
     type ReleasedSettingsLayout =
         ([u8; 16], Quorum, BTreeMap<u64, Party>, Quorum, Quorum, Option<u64>, Option<u64>, u8);
     let bytes = canonical_bytes(&enough.change.after);
@@ -346,7 +347,8 @@ fn only_the_governors_override_the_wait_on_a_governed_ledger() {
     assert_eq!(borsh::from_slice::<GovernedSettings>(&bytes).unwrap(), enough.change.after);
 }
 
-/// A ledger on which a second key has skipped three batches under this protocol. Returns those batches.
+/// Builds a ledger on which a replacement prover skipped three batches while `protocol` was active. Returns the ledger
+/// and the range of skipped batches.
 fn with_skipped_batches(protocol: Protocol) -> (ProvedLedger, RangeInclusive<u64>) {
     let mut ledger = ProvedLedger::new(protocol, &[10, 11]);
     ledger.run_with_prover(10);
@@ -448,8 +450,8 @@ fn batches_and_attestations_are_pruned_only_after_the_archive_has_confirmed_them
 #[derive(Debug, Clone)]
 enum EvidenceStep {
     Pay(u64),
-    /// A prover attests up to `count` batches. A new key starts `skip` batches after the evidence boundary. An existing
-    /// key sometimes does so too, and otherwise continues its chain.
+    /// Makes a prover attest a range of batches. A prover usually continues its chain. A new prover, and occasionally
+    /// an existing prover, starts at an offset from the earliest retained evidence instead.
     Attest {
         prover: u8,
         skip: u64,
@@ -480,10 +482,10 @@ fn evidence_step() -> impl Strategy<Value = EvidenceStep> {
 /// A naive model of proof coverage that tracks every batch separately.
 #[derive(Default)]
 struct ProofModel {
-    /// The keys that proved each batch before their first failure.
+    /// The provers that have proved each batch. A prover's proofs are ignored after its first failure.
     proofs: BTreeMap<u64, BTreeSet<Party>>,
     failed_keys: BTreeSet<Party>,
-    /// The retained batches that a key failed to prove, until enough keys have proved them.
+    /// The retained batches that a prover failed to prove and that do not yet have the required number of proofs.
     disputed: BTreeSet<u64>,
     /// The batches that have had the required number of proofs.
     proved: BTreeSet<u64>,
@@ -522,7 +524,8 @@ impl ProofModel {
         }
     }
 
-    /// The last batch that may count as attested, given the first retained batch.
+    /// Updates the model, and returns the highest batch up to which every batch is proved. `boundary` is the first
+    /// retained batch.
     fn attested_batch(&mut self, state: &LedgerState, boundary: u64) -> u64 {
         let set = state.configuration().provers;
         let required = usize::from(set.required);

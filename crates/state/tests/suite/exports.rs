@@ -25,7 +25,7 @@ pub(crate) fn compute_hashes(export: &StateExport) -> StateHashes {
     export.hashes().unwrap()
 }
 
-/// Waits for and returns the export of the last snapshot point.
+/// Waits for any pending state export to be created, and returns the newest export.
 fn newest_export(state: &LedgerState) -> Arc<StateExport> {
     state.await_export().unwrap();
     state.exports().pop().unwrap()
@@ -59,7 +59,7 @@ fn apply_signed_change(replica: &mut TestReplica, edit: impl Fn(&mut GovernedCha
 #[derive(Debug, Clone)]
 enum ExportStep {
     Memory(RetentionStep),
-    /// Makes a proposal, and closes it with the given unlock, if any.
+    /// Makes a proposal, and then settles or withdraws it according to the `Unlock`. `None` leaves the proposal open.
     Propose(Option<Unlock>),
     Attest,
 }
@@ -117,9 +117,9 @@ fn appoint_governors(replica: &mut TestReplica) {
 proptest! {
     #![proptest_config(crate::support::proptest_cases(4))]
 
-    /// Compares four replicas. The first rarely flushes. The second flushes at random, too slowly to keep up with
-    /// pruning, crashes, and compacts expired rows. The third is rebuilt from batch records, and the fourth from an
-    /// export. Entries continue to be applied between a snapshot point and its flush.
+    /// Checks that four replicas have the same state hashes. The first rarely flushes. The second flushes too slowly to
+    /// keep up with pruning, and crashes and compacts at random. The third is rebuilt from batch records, and the
+    /// fourth from an export. Log entries continue to be applied while an export is pending.
     #[test]
     fn honest_replicas_have_the_same_hashes_however_they_flush_and_prune(
         first in 3..=8_u8,
@@ -229,7 +229,7 @@ fn no_row_can_be_added_changed_or_dropped_unnoticed() {
     };
     let honest = hashes().unwrap();
     for table in Table::ALL {
-        // test one row of each kind; an imported state has no expired rows, so every row must affect the hashes
+        // Test one row of each kind. An imported state has no expired rows, so every row must affect the hashes.
         let mut rows = replica.rows(table);
         let kind = |(key, value): &(bytes::Bytes, bytes::Bytes)| match table {
             Table::Meta => key[..4].to_vec(),

@@ -1,4 +1,4 @@
-//! A real store with hooks and injected faults.
+//! A wrapper around the RocksDB store that adds test hooks and fault injection.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,8 +12,8 @@ use storage::{
     WriteOptions, WrittenPart,
 };
 
-/// A store that can run a function before a checkpoint returns, fail the next scan, fail all writes, and report more
-/// parts of a write than there are.
+/// A key-value store wrapper for tests. It can run hooks during reads and checkpoints, fail scans and writes, and make
+/// a write appear large and slow.
 pub(crate) struct FaultyKv {
     kv: Arc<RocksKv>,
     /// A hook that runs after each read, except for reads made by the hook itself.

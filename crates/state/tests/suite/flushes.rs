@@ -47,7 +47,8 @@ fn a_flush_does_not_wait_for_a_snapshot_to_be_hashed() {
 #[test]
 fn a_large_paced_flush_completes_with_or_without_a_waiter() {
     const OUTPUTS: i128 = 1_000;
-    // enough transactions for more than two megabytes of rows, so that the flush writes in parts
+    // Use enough transactions to produce more than two megabytes of rows, so that the flush is split into several
+    // writes.
     const TRANSACTIONS: u64 = 6;
     let mut replica = TestReplica::new();
     for round in 0..4 {
@@ -80,7 +81,7 @@ fn a_large_paced_flush_completes_with_or_without_a_waiter() {
 
 #[test]
 fn a_paced_flush_stops_pausing_for_a_waiter_or_a_shutdown() {
-    // pausing after each part would take minutes
+    // Simulate so many pauses that the flush would take minutes unless it stops pausing.
     const PARTS: usize = 1_000;
     let path = tempfile::tempdir().unwrap();
     let kv = FaultyKv::new(path.path());
@@ -133,7 +134,8 @@ fn a_flush_that_could_not_read_loses_nothing_when_the_next_one_succeeds() {
     assert!(opened.batch(1).unwrap().is_some() && opened.batch(2).unwrap().is_some());
 }
 
-/// Entries are applied until the node notices the failure. They must still see the changes that could not be written.
+/// Checks that unwritten changes stay readable after a flush fails. The node continues to apply log entries until it
+/// notices the failure, and those entries must see the changes.
 #[test]
 fn changes_stay_readable_after_repeated_failed_flushes() {
     let path = tempfile::tempdir().unwrap();

@@ -46,7 +46,8 @@ pub(crate) fn set_governors(change: &mut GovernedChange) {
     change.after.governors = Quorum::new(2, [71, 72, 73].map(party));
 }
 
-/// Builds a replica without governors. Nodes 1 and 2 have keys 51 and 52. Node 3, with key 53, was removed.
+/// Builds a replica without governors. Nodes 1 to 3 are registered with key seeds 51 to 53, and the tests treat node 3
+/// as removed.
 pub(crate) fn ungoverned_replica(protocol: Protocol) -> TestReplica {
     let mut replica = TestReplica::new();
     replica.raise_protocol_to(protocol);
@@ -60,7 +61,7 @@ pub(crate) fn ungoverned_replica(protocol: Protocol) -> TestReplica {
     replica
 }
 
-/// Builds a replica governed by a 2-of-3 quorum of keys 71 to 73.
+/// Builds a replica with three governors (key seeds 71 to 73), two of whom must sign each change.
 pub(crate) fn governed_replica() -> TestReplica {
     let mut replica = ungoverned_replica(Protocol::GOVERNORS);
     let appointment = sign_change(&replica, set_governors, &[71, 73]);
@@ -74,7 +75,8 @@ fn replay_of(replica: &TestReplica) -> Replay {
     replay
 }
 
-/// Returns the replay's finding, if any, about a batch after `head` that claims to have applied `change`.
+/// Replays a fabricated batch that applies `change` after `head`. Returns the checker's finding, or `None` if the
+/// checker accepts the batch.
 fn replay_finding(replay: &Replay, head: Head, change: ConfigurationChange) -> Option<Finding> {
     let head = Head { batch: head.batch + 1, epoch: head.epoch + 1, ..head };
     let testimony = BatchClaims::from_record(&BatchRecord::of_configuration(head, change)).unwrap();
@@ -107,7 +109,8 @@ fn a_signed_change_is_refused_for_its_first_fault() {
     let mut replica = governed_replica();
     let (replay, head) = (replay_of(&replica), replica.state().head());
     let take_over: Edit = |change| change.after.governors = Quorum::new(1, [party(66)]);
-    // the last column says whether a replay also refutes the change
+    // Each row lists an edit to the change, the signers, the expected error text, and whether a replay also refutes the
+    // change.
     let table: [(Edit, &[u8], &str, bool); 19] = [
         (|_| {}, &[], "0 of the governors have signed", true),
         (|_| {}, &[71], "1 of the governors have signed", true),
@@ -210,7 +213,7 @@ fn a_restored_ledger_applies_nothing_until_the_governors_approve_its_restore_poi
     assert!(try_configure(&mut replica, approval.carrier()));
     assert!(replica.submit(&[issue(1, 1, 5)])[0].is_committed());
     replay_of(&replica);
-    // a continuous backup from before the restore can be replayed past the restore
+    // Check that a backup taken before the restore can still apply the batches that follow the restore.
     for batch in head.batch + 1..=replica.state().head().batch {
         older.redo(&replica.state().batch(batch).unwrap().unwrap()).unwrap();
     }
@@ -272,8 +275,8 @@ fn step() -> impl Strategy<Value = GovernanceStep> {
 proptest! {
     #![proptest_config(crate::support::proptest_cases(12))]
 
-    /// The model accepts a change if enough governor keys signed it. After every step, the replay is resumed from its
-    /// own checkpoint.
+    /// Compares a replica with a model that accepts a change if it is up to date and enough governors have signed it. A
+    /// replay checks each step, and is then restarted from its own checkpoint.
     #[test]
     fn signed_changes_follow_the_model_and_outlast_crashes_pruning_and_snapshots(steps in proptest::collection::vec(step(), 60)) {
         let mut replica = governed_replica();

@@ -1,4 +1,4 @@
-//! Settlement references and descriptions of assets.
+//! Tests of transaction notes, which carry settlement references and asset descriptions.
 
 use ledger::apply::MemberResult;
 use ledger::entry::{ConfigurationChange, LogPayload};

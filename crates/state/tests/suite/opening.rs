@@ -62,7 +62,7 @@ fn the_active_protocol_is_stored_and_older_binaries_refuse_it() {
     replica.state().flush().unwrap();
     let before = core(&replica);
 
-    // a binary that supports only the first version stops at this entry, without any effect
+    // A binary that supports only the first protocol version must stop at the upgrade entry without changing the state.
     let entry = LogPayload::Configure(ConfigurationChange::RaiseProtocol(second));
     let log_time = replica.now();
     let bytes = LogEntry { log_time, payload: entry.clone() }.encode();

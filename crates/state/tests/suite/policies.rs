@@ -1,4 +1,5 @@
-//! Stored policies match a table in memory on every apply path, and no lost or altered row goes unnoticed.
+//! Tests that stored signing policies match an in-memory model however the state was built, and that every lost or
+//! altered row is detected.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +21,8 @@ use crate::governance::reincarnate;
 use crate::pruning::redo;
 use crate::support::{TestReplica, bundle_of, bundle_of_bytes, identity, issue, key, restore_snapshot, with_expiry};
 
-/// Sets a policy, or starts, vetoes or completes a recovery, depending on `kind`.
+/// Builds a signed policy change. `kind` selects the action: 0 sets a policy, 1 starts a recovery, 2 vetoes it, and any
+/// other value completes it.
 fn signed_policy_change(party: u8, current: Option<&PolicyState>, kind: u8) -> SignedPolicyChange {
     let new = key(50).party().into();
     let policy = Policy::single(new).with_recovery(Quorum::new(1, [new]), Duration::from_secs(2));
@@ -52,7 +54,7 @@ fn policy_replica() -> TestReplica {
     replica
 }
 
-/// An entry that the founding key of party 0 has signed.
+/// Returns an encoded log entry with one transaction, which is signed by the issuer's founding key.
 fn founding_key_entry(replica: &TestReplica) -> Vec<u8> {
     let bundle = bundle_of(replica.state(), &[with_expiry(replica.now().plus_millis(5_000), &issue(0, 1, 1), 0)]);
     LogEntry { log_time: replica.now(), payload: LogPayload::Bundle(bundle) }.encode()
@@ -144,7 +146,8 @@ fn a_bundle_that_was_prepared_before_a_rotation_is_refused_after_it() {
     }
 }
 
-/// `try_apply` declines whenever it would have to read the disk.
+/// Checks that a signing policy is cached after its first use. The test detects disk reads with `try_apply`, which
+/// returns `None` instead of reading the disk.
 #[test]
 fn only_the_first_use_of_a_stored_policy_reads_the_disk() {
     let mut replica = policy_replica();

@@ -1,4 +1,5 @@
-//! An entry has the same effect however early it was prepared, and whatever was flushed meanwhile.
+//! Tests that preparing a log entry in advance, which prefetches the rows that it needs, never changes its result, even
+//! if other entries or flushes intervene.
 
 use bytes::Bytes;
 use checker::archive::{Fact, HistoryHorizon};
@@ -72,7 +73,7 @@ fn cases_changed_by_preparation() -> Vec<InterveningEntry> {
         .collect()
 }
 
-/// Whether a prover's archive finds a fact that was added after its key was prefetched.
+/// Returns whether a prover's on-disk archive finds a record that was added after its key was prefetched.
 fn archive_finds_later_fact() -> bool {
     let parent = tempfile::tempdir().unwrap();
     let archive = state::open_archive(parent.path(), None).unwrap();

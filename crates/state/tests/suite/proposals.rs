@@ -1,4 +1,4 @@
-//! Open proposals, settled terms and refunds.
+//! Tests how the ledger state tracks open proposals, settled terms and refunds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::support::{
     transaction, with_expiry,
 };
 
-/// Actions on proposals. `Conclude` picks one of the locked allocations by number.
+/// A step of the property test for proposals. The `usize` of a closing step selects one of the open allocations.
 #[derive(Debug, Clone)]
 enum ProposalStep {
     Propose {
@@ -49,7 +49,8 @@ fn input(output: &LiveOutput, unlock: Unlock) -> Input {
     Input { origin: output.origin, contract: output.contract, unlock }
 }
 
-/// A position of the owner with at least this quantity, and the remainder.
+/// Finds a position of `owner` with at least `quantity` units. Returns the position and the amount by which it exceeds
+/// `quantity`.
 fn position_covering(state: &LedgerState, owner: u8, quantity: i128) -> (LiveOutput, i128) {
     let found = all_holdings(state, owner, 100).into_iter().find_map(|output| match output.contract {
         Contract::Position(held) if held.quantity.minor_units() >= quantity => {
@@ -130,7 +131,7 @@ pub(crate) fn close_proposal(
     transaction(nonce, Intent::Movements(movements), &[key(signer)])
 }
 
-/// All open proposals of a party with their allocations, read in pages.
+/// Reads all open proposals of a party page by page, and returns the allocation ids of each proposal.
 fn open_proposals(state: &LedgerState, party: u8, page: usize) -> BTreeMap<TermsId, BTreeSet<OutputId>> {
     let mut open = BTreeMap::new();
     let mut after = None;
@@ -153,8 +154,8 @@ fn open_proposals(state: &LedgerState, party: u8, page: usize) -> BTreeMap<Terms
 proptest! {
     #![proptest_config(crate::support::proptest_cases(24))]
 
-    /// The open proposals are always those with locked allocations, whichever release wrote the state and whether the
-    /// rows are in memory or on disk.
+    /// Checks that a proposal is listed as open exactly while it has an unspent allocation, whichever release wrote the
+    /// state and whether the rows are in memory or on disk.
     #[test]
     fn open_proposals_are_those_with_locked_allocations(steps in proptest::collection::vec(step(), 1..60)) {
         let mut replica = TestReplica::new();
@@ -179,7 +180,8 @@ proptest! {
                 }
                 ProposalStep::Conclude(unlock, index) => {
                     if let Some((output, terms)) = locked.get(index % locked.len().max(1)) {
-                        // rejected for `Settle` after the expiry, and for `Expire` before it
+                        // Ignore the outcome, because the ledger rejects `Settle` after the allocation's expiry and
+                        // `Expire` before it.
                         replica.submit(&[close_proposal(replica.state(), nonce, terms, output, *unlock)]);
                     }
                 }
@@ -224,14 +226,15 @@ proptest! {
     }
 }
 
-/// From the protocol version that introduces the rule, terms cannot settle again while their settlement is in the
-/// retained history.
+/// Checks that terms cannot settle again while their settlement is in the retained history. Settlements made before the
+/// protocol upgrade that introduced this rule do not count.
 #[test]
 fn terms_settle_once_within_the_retained_history() {
     let mut replica = TestReplica::new();
     let mut replay = Replay::genesis(identity().cluster, identity().group, 5);
     let mut nonce = 0;
-    // returns the settling transaction, or the earlier one that prevented it
+    // This closure tries to settle `terms`. It returns the new transaction's id, or `Err` with the id of the
+    // transaction that already settled them.
     let mut settle = |replica: &mut TestReplica, terms: &Terms| {
         nonce += 1;
         let soon = replica.now().plus_millis(10_000);
@@ -273,8 +276,8 @@ fn terms_settle_once_within_the_retained_history() {
     }
 }
 
-/// A party that locked funds to terms before they settled cannot settle them again, whether the allocation and the
-/// settlement are in memory or on disk.
+/// Checks that settled terms cannot settle again with a second allocation that was made before the settlement, whether
+/// the rows are in memory or on disk.
 #[test]
 fn funds_locked_before_terms_settled_do_not_settle_them_again() {
     for flushed_before in [false, true] {

@@ -21,24 +21,27 @@ use crate::support::{
     settle_by_issue, with_expiry,
 };
 
-/// Longest validity of transactions in the pruning test, in seconds. Each log entry takes one second.
+/// The maximum validity period of a transaction in the pruning test, in seconds. Each log entry advances log time by
+/// one second.
 const VALIDITY_SECONDS_MAX: u64 = 12;
 
 #[derive(Debug, Clone)]
 enum PruningStep {
-    /// Pays with a holding, or issues one if there are too few.
+    /// Spends one position of party `from`. If the party has fewer than two positions, issues a new position to it
+    /// instead.
     Pay {
         from: u8,
         holding_index: usize,
         validity_seconds: u64,
     },
-    /// Repeats an earlier transaction. The number counts back from the newest.
+    /// Resubmits an earlier transaction. The index counts back from the newest transaction, which is 0.
     Resubmit(usize),
     /// Spends the inputs of an earlier transaction again.
     SpendAgain(usize),
-    /// Submits a transaction whose `seen_head` is an earlier head. The number counts back from the newest.
+    /// Submits a transaction whose `seen_head` is an earlier head. The index counts back from the newest head, which is
+    /// 0.
     SeenHead(usize),
-    /// Settles these terms, even if they have already settled.
+    /// Tries to settle the test terms with the given number, even if they have already settled.
     Settle(u8),
     /// Sets the history retention period, in seconds.
     SetRetention(Option<u64>),
@@ -60,7 +63,7 @@ fn pruning_step() -> impl Strategy<Value = PruningStep> {
     ]
 }
 
-/// The transaction of a step, and its signer.
+/// Returns the transaction that `step` submits, if any, and the seed of the key that signs it.
 fn transaction_of(
     step: &PruningStep,
     replica: &TestReplica,
@@ -124,7 +127,7 @@ pub(crate) fn restart_replay(replay: &Replay, scratch: &Path, mode: usize) -> Re
     memory.restore(identity().cluster, 6, archive, 1).unwrap()
 }
 
-/// Applies every new batch of another ledger, as a restore does.
+/// Brings `restored` up to date by applying the batch records of `state`, as a restore from a backup does.
 pub(crate) fn redo(restored: &LedgerState, state: &LedgerState) {
     for batch in restored.head().batch + 1..=state.head().batch {
         restored.redo(&state.batch(batch).unwrap().unwrap()).unwrap();
@@ -181,9 +184,9 @@ fn check_pruned(replica: &TestReplica, retained: &[(u64, OutcomeRecord)]) {
 proptest! {
     #![proptest_config(crate::support::proptest_cases(48))]
 
-    /// One replica never flushes, so it retains everything; the other prunes its disk at random. Both must give the
-    /// same results, no transaction may be sequenced twice, and the checker has to confirm every outcome, from the same
-    /// evidence with and without an archive. A third replica is rebuilt from the batch records.
+    /// Checks that pruning changes no result. One replica never flushes, a second flushes and prunes at random, and a
+    /// third is rebuilt from the batch records. No transaction may be sequenced twice, and replays with and without an
+    /// archive must confirm every outcome from the same evidence.
     #[test]
     fn pruning_changes_no_result_and_sequences_nothing_twice(
         steps in proptest::collection::vec(pruning_step(), 1..160)
@@ -228,7 +231,7 @@ proptest! {
             redo(restored.state(), flushing.state());
         }
         for replica in [&unflushed, &flushing] {
-            // a row that one flush writes can only be removed by the next
+            // Flush twice, because a row written by one flush can be pruned only by the next flush.
             replica.state().flush().unwrap();
             replica.state().flush().unwrap();
             check_pruned(replica, &records);
@@ -236,7 +239,8 @@ proptest! {
     }
 }
 
-/// A configuration change is a batch without transactions, so two batches begin at the same log position.
+/// Checks that the ledger and the checker prune a head at the same time when two batches start at the same log
+/// position. This happens after a configuration change, which is a batch without transactions.
 #[test]
 fn ledger_and_checker_prune_a_head_together_after_a_configuration_change() {
     let mut replica = TestReplica::new();
@@ -261,7 +265,8 @@ fn ledger_and_checker_prune_a_head_together_after_a_configuration_change() {
         replay = Replay::from_snapshot(identity().cluster, identity().group, &checkpoint, 6).unwrap();
         results.push((replica.state().earliest_batch(), matches!(outcome, RecordedOutcome::Committed { .. })));
     }
-    // a batch that advances the start of history is itself validated against the previous start
+    // Pair each outcome with the earliest retained batch of the previous step, because a batch is validated before it
+    // prunes any history.
     let commits_with_history_from =
         |earliest: u64| results.windows(2).filter(move |pair| pair[0].0 == earliest).map(|pair| pair[1].1);
     assert!(

@@ -1,4 +1,5 @@
-//! Commits and flushes continue while a query reads the disk, and the query still reflects a single head.
+//! Tests that commits and flushes continue while a query reads the disk, and that the query's result still reflects a
+//! single head.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
@@ -15,7 +16,7 @@ use crate::support::{
     TestReplica, all_holdings, asset, bundle_of, identity, issue, issuer_terms, key, pay, settle_by_issue,
 };
 
-/// A ledger whose whole content is on disk.
+/// Creates a ledger, flushes it and reopens it on a `FaultyKv`, so that queries must read from disk.
 fn flushed_ledger() -> (TestReplica, Arc<LedgerState>, Arc<FaultyKv>) {
     let mut replica = TestReplica::new();
     replica.raise_protocol();
@@ -68,8 +69,8 @@ fn a_transaction_commits_during_every_read_of_a_query() {
     kv.after_read.lock().take();
 }
 
-/// Queries a page of holdings, and interrupts the query after read number `interrupted_read` to spend the first output
-/// and flush `flushes` times. Returns whether the page is still correct.
+/// Queries a page of holdings, and returns whether the result is correct despite an interruption. After disk read
+/// number `interrupted_read`, the first output is spent and the state is flushed `flushes` times.
 fn page_is_correct(interrupted_read: usize, flushes: usize) -> bool {
     let (_replica, state, kv) = flushed_ledger();
     let (payment, writer, mut reads) = (pay(1_000, 1, &all_holdings(&state, 1, 200)[0], 3), Arc::clone(&state), 0..);

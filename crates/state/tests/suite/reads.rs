@@ -168,7 +168,8 @@ fn each_of_many_outputs_of_one_transaction_has_its_spender() {
     assert!(replica.submit(&[left])[0].is_committed(), "its neighbours' spenders are not its own");
 }
 
-/// A party with a grant can collect any number of negative positions. Commands must not read them.
+/// Checks that commands skip negative positions when they select inputs, because a party with a grant can accumulate
+/// any number of negative positions.
 #[test]
 fn commands_choose_only_positive_positions_in_memory_and_on_disk() {
     let mut replica = TestReplica::new();
@@ -242,8 +243,8 @@ fn a_duplicate_is_found_in_every_layer_whatever_its_expiry() {
     let (mut replica, mut sequenced) = (TestReplica::new(), Vec::new());
     for (nonce, minute) in (0..).zip([10, 20, 20, 15, 30, 5, 40, 50]) {
         sequenced.push(with_expiry(LogTime::from_unix_millis(minute * 60_000), &issue(nonce, 1, 100), 0));
-        // submit the latest transaction while it is new, in the current overlay, in the flushed overlay, and finally
-        // only on disk
+        // Submit the latest transaction at each stage of storage: new, unflushed, flushed but still in memory, and only
+        // on disk.
         for step in 0..5 {
             match step {
                 2 | 3 => replica.state().flush().unwrap(),

@@ -1,5 +1,5 @@
-//! Tests that references, descriptions and settled terms survive history pruning identically on every replica and in
-//! every replay.
+//! Tests that references, asset descriptions and settled terms survive history pruning identically on every replica and
+//! in every replay.
 
 use std::collections::BTreeMap;
 
@@ -33,8 +33,8 @@ pub(crate) fn reference_status(replica: &TestReplica, party: u8, number: u64) ->
     replica.state().reference_status(&key(party).party(), &format!("INV-{number}").parse().unwrap()).unwrap()
 }
 
-/// Returns a copy of the transaction with these notes and a short expiry based on the replica's time, which makes it
-/// unique.
+/// Returns a re-signed copy of `transaction` with the given `notes`. The copy expires five seconds after the replica's
+/// current time, so copies made at different times have different ids.
 pub(crate) fn with_notes(
     replica: &TestReplica,
     transaction: &Transaction,
@@ -86,7 +86,8 @@ fn pruning_replica(protocol: Protocol) -> TestReplica {
     replica
 }
 
-/// Whether a reference settles again after its batch has left the disk. Also returns the replica.
+/// Pays with a reference, prunes the payment's batch, and pays with the same reference again. Returns whether the
+/// second payment committed, and the replica.
 fn settles_again_after_pruning() -> (bool, TestReplica) {
     let mut replica = pruning_replica(Protocol::NEWEST);
     assert!(pay(&mut replica, 1).is_committed());
@@ -133,7 +134,8 @@ fn first_finding(
     })
 }
 
-/// Falsifying the retention period in the evidence simulates a node that prunes references too early or too late.
+/// Checks that a replay detects a node that prunes references too early or too late. The test simulates this by
+/// falsifying the retention period in the evidence.
 #[test]
 fn a_replay_refutes_references_that_are_pruned_too_early_or_too_late() {
     for (actual, claimed, is_paid_again) in [(20, 900, true), (900, 20, false)] {
@@ -315,7 +317,8 @@ fn binaries_without_reference_retention_cannot_read_the_upgrade_or_later_checkpo
 #[derive(Debug, Clone)]
 pub(crate) enum RetentionStep {
     Pay(u64),
-    /// Settles the terms with this number. The flag says whether to attach the reference with the same number.
+    /// Settles the test terms with the given number. If the flag is set, the transaction also carries the reference
+    /// `INV-<number>`.
     Settle(u8, bool),
     Describe,
     Wait(u64),
@@ -377,9 +380,10 @@ pub(crate) fn apply_step(replica: &mut TestReplica, step: &RetentionStep) -> Opt
 proptest! {
     #![proptest_config(crate::support::proptest_cases(12))]
 
-    /// One replica never flushes. The second flushes at random, too slowly to keep up with pruning, and compacts
-    /// expired rows. A third is rebuilt from the batch records. All must report a reference's original event until they
-    /// report it as pruned, and replays must confirm every outcome, with and without an archive and across restarts.
+    /// Checks that every replica reports a reference's original event until it reports the reference as pruned. One
+    /// replica never flushes, a second flushes too slowly to keep up with pruning and compacts at random, and a third
+    /// is rebuilt from the batch records. Replays must confirm every outcome, with and without an archive and across
+    /// restarts.
     #[test]
     fn every_replica_and_replay_retains_the_same_references(
         first in 3..=7_u8,

@@ -69,7 +69,7 @@ fn only_a_small_bundle_that_needs_no_disk_read_is_applied_inline() {
     assert!(submit(&mut both, &[settle_by_issue(10, &issuer_terms(2))]), "the filter knows that these are new");
 }
 
-/// What happens between precomputing an entry and the next call of `try_apply`.
+/// An event that occurs after a log entry's effects are precomputed and before `try_apply` is next called.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Interruption {
     Nothing,
@@ -79,7 +79,8 @@ enum Interruption {
     ValidatorsChanged,
 }
 
-/// The cases in which a replica that precomputes differs from one that does not.
+/// Applies a log entry with and without precomputation for each `Interruption`, and returns the cases whose results
+/// differ.
 fn cases_changed_by_precomputing() -> Vec<Interruption> {
     use Interruption::{Flushes, Nothing, ReplacedByNewLeader, Restamped, ValidatorsChanged};
     let run = |case, precomputes: bool| {

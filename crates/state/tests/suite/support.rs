@@ -46,7 +46,8 @@ fn open_with(path: &Path, limits: Limits) -> (LedgerState, Arc<RocksKv>) {
     (LedgerState::open(kv.clone(), identity(), limits).unwrap(), kv)
 }
 
-/// A state with its log. After a simulated crash it replays the entries that were not flushed.
+/// A ledger state with an in-memory log. After a simulated crash, the replica replays the entries that were not
+/// flushed.
 pub(crate) struct TestReplica {
     pub(crate) path: tempfile::TempDir,
     limits: Limits,
@@ -117,7 +118,8 @@ impl TestReplica {
         records.iter().map(|record| record.outcome.clone()).collect()
     }
 
-    /// The result of each member of the bundle, and the sequenced records.
+    /// Applies the transactions as one bundle. Returns each submission's result and the outcome records of the
+    /// sequenced transactions.
     pub(crate) fn submit_with_results(
         &mut self,
         transactions: &[Transaction],
@@ -149,7 +151,7 @@ impl TestReplica {
         }
     }
 
-    /// Drops everything that was not flushed, and replays the log from there.
+    /// Simulates a crash: discards all unflushed state, reopens the store and replays the unflushed log entries.
     pub(crate) fn crash_and_recover(&mut self) {
         self.state = None;
         self.state = Some(open_with(self.path.path(), self.limits));
@@ -214,7 +216,7 @@ pub(crate) fn issue(nonce: u64, owner: u8, quantity: i128) -> Transaction {
     transaction(nonce, Intent::Movements(movements), &[key(0)])
 }
 
-/// Spends the whole output: half to `to`, half back to `from`.
+/// Builds a transaction that spends `output`, paying half to party `to` and returning the rest to party `from`.
 pub(crate) fn pay(nonce: u64, from: u8, output: &LiveOutput, to: u8) -> Transaction {
     let (_, held) = output.contract.value().unwrap();
     let half = held.minor_units() / 2;
@@ -247,7 +249,7 @@ pub(crate) fn with_expiry(valid_until: LogTime, transaction: &Transaction, signe
     transaction_until(valid_until.unix_millis(), nonce, intent, &[key(signer)])
 }
 
-/// Terms with two payments by the issuer.
+/// Builds settlement terms with two legs, both paid by the issuer.
 pub(crate) fn issuer_terms(nonce: u8) -> Terms {
     let leg = |receiver: u8, quantity| Leg {
         payer: key(0).party(),
@@ -258,7 +260,7 @@ pub(crate) fn issuer_terms(nonce: u8) -> Terms {
     Terms { legs: vec![leg(1, 2), leg(2, 1)], nonce: nonce.into() }
 }
 
-/// Settles the terms with newly issued assets.
+/// Builds a transaction that settles `terms` with newly issued assets.
 pub(crate) fn settle_by_issue(nonce: u64, terms: &Terms) -> Transaction {
     let movements = Movements {
         outputs: terms.legs.iter().map(|leg| position(leg.receiver, leg.quantity.minor_units())).collect(),
@@ -269,7 +271,7 @@ pub(crate) fn settle_by_issue(nonce: u64, terms: &Terms) -> Transaction {
     transaction(nonce, Intent::Movements(movements), &[key(0)])
 }
 
-/// Replays and accepts every new batch. Returns their evidence.
+/// Advances the checker's replay to the head of `state`, and returns the evidence chunks of the replayed batches.
 pub(crate) fn catch_up_replay(replay: &mut Replay, state: &LedgerState) -> Vec<checker::Chunk> {
     let mut evidence = Vec::new();
     for batch in replay.frontier().batch + 1..=state.head().batch {
@@ -290,7 +292,7 @@ pub(crate) fn archiving_replay(scratch: &Path) -> Replay {
     Replay::genesis(identity().cluster, identity().group, 5).with_archive(open_archive(scratch, None).unwrap(), 1)
 }
 
-/// A state restored from a snapshot, in its own directory.
+/// Restores a snapshot into a new temporary directory, and returns the directory and the ledger state.
 pub(crate) fn restore_snapshot(snapshot: &dyn SnapshotSource) -> (tempfile::TempDir, LedgerState) {
     let directory = tempfile::tempdir().unwrap();
     let restored = open(directory.path());
@@ -303,7 +305,8 @@ pub(crate) fn restore_snapshot(snapshot: &dyn SnapshotSource) -> (tempfile::Temp
     (directory, restored)
 }
 
-/// Each case opens several databases, so the standard suite runs only a sample of the `full` number. The long tests run all of them.
+/// Configures proptest to run `full` cases if `SERIATIM_TEST_ALL_CASES` is set. Otherwise only an eighth of the cases
+/// run, because each case opens several databases.
 pub(crate) fn proptest_cases(full: u32) -> proptest::prelude::ProptestConfig {
     let is_sample = std::env::var_os("SERIATIM_TEST_ALL_CASES").is_none();
     proptest::prelude::ProptestConfig::with_cases(if is_sample { full.div_ceil(8) } else { full })

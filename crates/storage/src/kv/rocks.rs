@@ -49,15 +49,16 @@ const POINTER_FILE: &str = "CURRENT_LEDGER";
 const GENERATION_PREFIX: &str = "ledger-";
 const SNAPSHOTS_DIRECTORY: &str = "snapshots";
 
-/// A large write goes to RocksDB in parts of this many bytes. It then needs memory for only one part, and can pause
-/// between them.
+/// The size of the chunks into which a large write is split, in bytes. The write then needs memory for only one chunk,
+/// and can pause between chunks.
 const PART_BYTES: usize = 1 << 20;
-/// Key in `Meta` of a row that exists from the first part of a write until its last. RocksDB flushes by itself when it
-/// recovers from a full disk, which cannot be turned off. If the process dies before the next `sync`, this row shows that
-/// the disk holds only a part of a write.
+/// The key of a marker row in the `Meta` table, which exists only while a multi-chunk write is in progress.
+///
+/// If the row is found at startup, only part of a write reached the disk. That can happen because RocksDB always
+/// flushes when it recovers from a full disk, and the process may die before the next `sync`.
 const INCOMPLETE_WRITE_KEY: &[u8] = b"incomplete-write";
-/// Memtables grow by this many bytes. The allocator would return much larger blocks to the system after every flush,
-/// and touching fresh memory costs more than writing to it.
+/// The size of the blocks in which memtables allocate memory. With much larger blocks, the allocator would return them
+/// to the operating system after every flush, and the resulting page faults would cost more than the writes.
 const MEMORY_BLOCK_BYTES: usize = 4 << 20;
 /// Approximate overhead of a row in a batch and in the memtable, in bytes, besides its key and value.
 const ROW_OVERHEAD_BYTES: usize = 48;
@@ -66,7 +67,7 @@ const ROW_OVERHEAD_BYTES: usize = 48;
 /// other blocks.
 const UNCACHED_ROWS_MIN: usize = 2_048;
 
-/// Memory and threads of the store.
+/// The memory, thread and write rate limits of the RocksDB store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KvOptions {
     /// Cache for blocks, indices and filters of the tables, in bytes.
@@ -78,8 +79,8 @@ pub struct KvOptions {
     /// The number of threads that flush and compact tables. With three, one thread flushes, and small compactions
     /// continue alongside a long one.
     pub background_jobs: i32,
-    /// Rate limit for flushes and compaction together. Flushes go first, and compaction gets the rest at an even pace. At 64 MiB/s,
-    /// flushes fall behind under full load; RocksDB's own auto-tuning delays them for 7 to 20 s when load begins.
+    /// The combined write rate limit for flushes and compaction. Flushes have priority. A limit of 64 MiB/s is too low
+    /// for flushes under full load, and RocksDB's auto-tuned limit delays them by 7 to 20 s when load begins.
     pub write_bytes_per_second: i64,
 }
 
@@ -95,33 +96,34 @@ impl Default for KvOptions {
     }
 }
 
-/// [`KvStore`] over RocksDB.
+/// A [`KvStore`] backed by RocksDB.
 pub struct RocksKv {
     shared: Arc<RocksInner>,
 }
 
-/// The store, shared with running restores.
+/// The internal state of a [`RocksKv`], shared with any restores that are in progress.
 struct RocksInner {
     options: KvOptions,
-    /// Every operation holds a read lock; a restore replaces the whole value.
+    /// The database that is currently in use. Every operation takes the read lock, and a restore takes the write lock
+    /// to swap in a new database.
     content: RwLock<Generation>,
     poison: Poison,
     snapshots: Snapshots,
-    /// The next unused generation number.
+    /// The next unused number for a `ledger-<n>/` database directory.
     next_generation: AtomicU64,
     /// The locked data directory. This must be the last field, so that the lock is released only after the database is
     /// closed.
     directory: Directory,
 }
 
-/// Changes on their way to RocksDB's memtables.
+/// Buffers the changes of one write, and passes them to RocksDB's memtables in chunks.
 struct RocksChanges<'a> {
     content: &'a Generation,
     /// The column family of each table, in the order of [`Table::ALL`].
     families: [&'a ColumnFamily; Table::ALL.len()],
     batch: WriteBatch,
     batch_bytes: usize,
-    /// Size at which the batch is written.
+    /// The size, in bytes, at which the buffered rows are written to RocksDB as one chunk.
     part_bytes: usize,
     part_started_at: Instant,
     has_parts: bool,
@@ -129,17 +131,17 @@ struct RocksChanges<'a> {
     written_bytes: usize,
     no_wal_options: rocksdb::WriteOptions,
     pause: &'a dyn Fn(WrittenPart),
-    /// The first failure to write a part.
+    /// The result of the write so far. After the first error, no further rows are written.
     outcome: Result<(), StorageFault>,
 }
 
-/// One generation of the ledger's tables.
+/// An open RocksDB database that stores the ledger's tables in one `ledger-<n>/` directory.
 struct Generation {
-    /// The open database. `None` only while the generation is being dropped.
+    /// The RocksDB handle. `None` only while this struct is being dropped.
     database: Option<DB>,
     path: PathBuf,
-    /// Set while a write is incomplete. Such a database is never closed, because closing would flush a part of the
-    /// write to disk.
+    /// Whether a write has started but not completed. While this is set, the database must not be closed, because
+    /// closing would flush the partial write to disk.
     has_incomplete_write: AtomicBool,
     expiries: Expiries,
 }
@@ -178,7 +180,7 @@ impl KvStore for RocksKv {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StorageFault> {
         let content = self.shared.content();
         let mut options = ReadOptions::default();
-        // batches are large, so readers of old history would evict the blocks that commits need
+        // Do not cache batches: they are large, so reading old history would evict the blocks that commits need.
         options.fill_cache(table != Table::Batches);
         let found = content.get_pinned_cf_opt(content.family(table), key, &options);
         Ok(found.map_err(content.fault_mapper("reading a row"))?.map(|row| Bytes::copy_from_slice(&row)))
@@ -206,8 +208,8 @@ impl KvStore for RocksKv {
     fn write(&self, write_options: WriteOptions<'_>, emit: &dyn Fn(&mut dyn KvChanges)) -> Result<(), StorageFault> {
         self.shared.poison.check()?;
         let content = self.shared.content();
-        // The parts form one atomic write, because only `sync` flushes the memtables, unless they are full. A write
-        // that could fill them is therefore made in one part.
+        // Split the write into chunks only if it cannot fill the memtables. The chunks then reach the disk atomically,
+        // because nothing is flushed before the next `sync`.
         let in_parts = write_options.estimated_bytes.saturating_mul(2) <= self.shared.options.memtable_bytes();
         let part_bytes = if in_parts { PART_BYTES } else { usize::MAX };
         assert!(
@@ -218,7 +220,8 @@ impl KvStore for RocksKv {
         emit(&mut changes);
         content.expiries.pace.record_ingest(&content.path, changes.written_bytes, content.surplus_runs());
         let outcome = changes.finish();
-        // RocksDB flushes nothing after it has found corruption, so that database can be closed for a repair
+        // Clear the incomplete-write flag if the write succeeded, or if it failed because of corruption. RocksDB
+        // flushes nothing after it detects corruption, so the database can then be closed safely for a repair.
         content
             .has_incomplete_write
             .store(outcome.as_ref().is_err_and(|fault| !fault.is_corruption()), Ordering::Relaxed);
@@ -260,7 +263,7 @@ impl KvStore for RocksKv {
     }
 
     fn verify_startup_files(&self) -> Vec<String> {
-        // the lock keeps a restore from switching generations during the check
+        // Hold the read lock, so that a restore cannot replace the database during the check.
         let (content, root) = (self.shared.content(), &self.shared.directory);
         let pointer = format!("{}\n", content.path.file_name().unwrap_or_default().display());
         let mut findings = root.verify();
@@ -321,7 +324,7 @@ impl KvOptions {
         }
     }
 
-    /// Bytes that the memtables can always take before one of them is flushed.
+    /// Returns the number of bytes that the memtables are guaranteed to accept before RocksDB flushes on its own.
     fn memtable_bytes(&self) -> usize {
         self.write_buffer_bytes.min(self.write_buffers_total_bytes / 2)
     }
@@ -333,7 +336,7 @@ impl<'a> RocksChanges<'a> {
         let capacity = write_options.estimated_bytes.min(part_bytes);
         let mut no_wal_options = rocksdb::WriteOptions::default();
         no_wal_options.disable_wal(true);
-        // rows come sorted, so each is inserted next to the one before it
+        // Enable insert hints, because rows arrive sorted and each is inserted next to the previous row.
         no_wal_options.set_memtable_insert_hint_per_batch(true);
         Self {
             content,
@@ -350,8 +353,8 @@ impl<'a> RocksChanges<'a> {
         }
     }
 
-    /// Reserves space for a row of this many bytes. If it does not fit into the current part, that part is written first:
-    /// growing the batch beyond its capacity would copy it.
+    /// Reserves space for a row of `row_bytes` bytes. If the row does not fit into the current `WriteBatch`, that batch
+    /// is written first, because growing it would copy its contents.
     fn reserve(&mut self, row_bytes: usize) {
         let bytes = row_bytes + ROW_OVERHEAD_BYTES;
         if self.batch_bytes > 0 && self.batch_bytes + bytes > self.part_bytes {
@@ -366,11 +369,11 @@ impl<'a> RocksChanges<'a> {
         self.written_bytes += row_bytes;
     }
 
-    /// Writes the part to RocksDB. The next one gets a capacity of `next_bytes`.
+    /// Writes the buffered rows to RocksDB, and starts a new buffer with a capacity of `next_bytes`.
     fn write_part(&mut self, next_bytes: usize) {
         let batch = std::mem::replace(&mut self.batch, WriteBatch::with_capacity_bytes(next_bytes));
         self.batch_bytes = 0;
-        // after a failure nothing more is written, because the write must not become durable in part
+        // Skip this chunk if an earlier chunk failed, because a partial write must not become durable.
         if self.outcome.is_ok() {
             self.outcome =
                 self.content.write_opt(batch, &self.no_wal_options).map_err(self.content.fault_mapper("writing rows"));
@@ -424,17 +427,20 @@ impl RocksInner {
         self.next_generation.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Makes a prepared generation the current content. The old one remains until the pointer is durable.
+    /// Switches the store to the prepared database with this number. The old database is removed only after the
+    /// `CURRENT_LEDGER` file durably points to the new database.
     fn replace_content(&self, generation: u64) -> Result<(), StorageFault> {
         let root = self.directory.path();
         let prepared = generation_path(root, generation);
         assert_ne!(prepared, self.content().path, "a restore has a new generation, because the old one is removed");
         let next = Generation::open(prepared.clone(), false, self.options).inspect_err(|_| {
-            // if the removal fails, the directory is removed at the next start
+            // Remove the database that failed to open. Errors are ignored, because the next start removes the
+            // directory.
             drop(directory::remove(&prepared));
         })?;
         let mut content = self.content.write();
-        // if it is unknown which generation the pointer names, neither may be written any more
+        // If updating `CURRENT_LEDGER` fails, refuse all further writes, because it is unknown which database a restart
+        // would open.
         self.poison.record_failure(write_generation_pointer(root, generation))?;
         let replaced = std::mem::replace(&mut *content, next);
         drop(content);
@@ -451,8 +457,8 @@ impl Generation {
         database.create_missing_column_families(true);
         database.set_paranoid_checks(true);
         rocksdb_checksums::enable(&mut database);
-        // No write-ahead log: rows go straight to sorted files. All tables are flushed atomically, so the disk always
-        // reflects complete writes. The Raft log restores the rest.
+        // Flush all tables atomically, so that the disk holds only complete writes even though RocksDB's write-ahead
+        // log is disabled. Unflushed writes are recovered from the Raft log.
         database.set_atomic_flush(true);
         database.set_db_write_buffer_size(options.write_buffers_total_bytes);
         database.set_max_background_jobs(options.background_jobs);
@@ -492,8 +498,8 @@ impl Generation {
     ) -> Result<Vec<(Bytes, Bytes)>, StorageFault> {
         let start = IteratorMode::From(prefix.max(from), Direction::Forward);
         let mut rows = Vec::new();
-        // bound the iterator, or RocksDB would step over all deleted rows after the prefix only to find an irrelevant
-        // row
+        // Limit the iterator to the key prefix. Otherwise RocksDB would step over all deleted rows after the prefix,
+        // only to find an irrelevant row.
         let mut bounded = ReadOptions::default();
         bounded.set_iterate_range(PrefixRange(prefix));
         bounded.fill_cache(!(UNCACHED_ROWS_MIN..usize::MAX).contains(&limit));
@@ -541,8 +547,8 @@ impl Deref for Generation {
     }
 }
 
-/// Indexes and filters are read in partitions of a few KB, through the cache. Once they outgrow it, a miss then costs one
-/// small read, and not the megabytes of a whole file's filter. Only their top level stays in memory.
+/// Returns block options that split indexes and filters into cached partitions of a few KB, with only their top level
+/// pinned in memory. A cache miss then costs one small read instead of loading a whole filter of several megabytes.
 fn partitioned_blocks(cache: &Cache) -> BlockBasedOptions {
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(cache);
@@ -569,24 +575,25 @@ fn table_options(table: Table, cache: &Cache, options: KvOptions) -> Options {
         blocks = filtered_blocks(cache, 16.0);
     }
     if table == Table::Live {
-        // a filter of 1 % of the write buffer saves searching the memtable
+        // Use 1% of the write buffer for a Bloom filter, which avoids searching the memtable for absent keys.
         family.set_memtable_whole_key_filtering(true);
         family.set_memtable_prefix_bloom_ratio(0.01);
     }
     match table {
-        // new files are merged soon, so they are not compressed
+        // Leave level 0 uncompressed, because compaction soon rewrites its files.
         Table::Live | Table::Owners => {
             family.set_compression_per_level(&[DBCompressionType::None, DBCompressionType::Lz4]);
         }
-        // These tables hold mostly hashes, and compression would be a fifth of a compaction's work. Only the oldest run
-        // of `Transactions` is compressed, because it also has the events of pruned history.
+        // Compress only the oldest sorted run of `Transactions`, which also holds the events of pruned history. The
+        // other data is mostly hashes, and compressing it would take a fifth of the compaction time.
         Table::Transactions | Table::Spent => {
             family.set_compression_type(DBCompressionType::None);
             if table == Table::Transactions {
                 family.set_bottommost_compression_type(DBCompressionType::Lz4);
             }
         }
-        // keys ascend, so without compression files can move down the levels unchanged
+        // Disable compression for tables with ascending keys, so that compaction can move their files to lower levels
+        // without rewriting them.
         Table::Batches | Table::Tiles | Table::Heads | Table::Attestations | Table::Meta => {
             family.set_compression_type(DBCompressionType::None);
         }
@@ -606,7 +613,8 @@ fn write_generation_pointer(root: &Path, generation: u64) -> Result<(), StorageF
     directory::replace_file(&root.join(POINTER_FILE), format!("{GENERATION_PREFIX}{generation}\n").as_bytes())
 }
 
-/// The current generation; 1 in a directory that was never completed.
+/// Reads the number of the current `ledger-<n>/` database from the `CURRENT_LEDGER` file. Returns 1 for an
+/// uninitialised directory without that file.
 fn current_generation(directory: &Directory) -> Result<u64, StorageFault> {
     let file = directory.path().join(POINTER_FILE);
     let Some(content) = directory::read_optional(&file)? else {
@@ -615,7 +623,8 @@ fn current_generation(directory: &Directory) -> Result<u64, StorageFault> {
     };
     let number = std::str::from_utf8(&content).ok().and_then(|text| {
         let number: u64 = text.strip_prefix(GENERATION_PREFIX)?.strip_suffix('\n')?.parse().ok()?;
-        // check that the generation exists, because all others are deleted and a corrupt digit would lose the data
+        // Check that this database directory exists. All other database directories are deleted next, so a corrupt
+        // number would destroy the data.
         let exists = directory.is_fresh() || generation_path(directory.path(), number).is_dir();
         (exists && number.checked_add(1).is_some()).then_some(number)
     });
@@ -628,7 +637,8 @@ fn current_generation(directory: &Directory) -> Result<u64, StorageFault> {
     })
 }
 
-/// Removes the generation of an unfinished restore, or the predecessor of a finished one.
+/// Removes every `ledger-<n>/` directory except number `current`. A restore that is interrupted can leave either its
+/// new or its old database behind.
 fn discard_other_generations(root: &Path, current: u64) -> Result<(), StorageFault> {
     let current_name = format!("{GENERATION_PREFIX}{current}");
     for name in directory::list_names(root)?

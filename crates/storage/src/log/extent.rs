@@ -1,5 +1,5 @@
-//! The range of indices that a log holds, and how each operation changes it. Pure, so that every implementation
-//! refuses the same batches.
+//! The range of indices in a log, and how each operation changes it. This logic does no I/O, so that all log engines
+//! can share it and refuse the same batches.
 
 use super::{LogBatch, LogOp};
 use crate::StorageFault;
@@ -14,25 +14,25 @@ pub struct Extent {
 }
 
 impl Extent {
-    /// First index held. For an empty log, the lowest index that it still accepts.
+    /// Returns the first index in the log, or the lowest index that an empty log accepts.
     #[must_use]
     pub fn begin(self) -> u64 {
         self.begin
     }
 
-    /// One past the last index held.
+    /// Returns one past the last index in the log.
     #[must_use]
     pub fn end(self) -> u64 {
         self.end
     }
 
-    /// First and last index held, or `None` if the log is empty.
+    /// Returns the first and last index in the log, or `None` if the log is empty.
     #[must_use]
     pub fn bounds(self) -> Option<(u64, u64)> {
         (self.begin < self.end).then(|| (self.begin, self.end.saturating_sub(1)))
     }
 
-    /// Returns the extent that results from applying `batch`.
+    /// Returns the log's index range after `batch` is applied.
     ///
     /// # Errors
     /// [`StorageFault::OutOfOrder`] for the first entry that does not follow the one before.
@@ -40,7 +40,7 @@ impl Extent {
         batch.ops().iter().try_fold(self, Self::after_op)
     }
 
-    /// Returns the extent that results from applying `op`.
+    /// Returns the log's index range after `op` is applied.
     ///
     /// # Errors
     /// [`StorageFault::OutOfOrder`] for an entry that does not follow the one before.
@@ -75,7 +75,7 @@ impl Extent {
         Self { begin, end: self.end.max(begin) }
     }
 
-    /// Encodes the extent as 16 bytes: `begin` and `end`, both big-endian.
+    /// Encodes the index range as 16 bytes: `begin` and `end`, both big-endian.
     #[must_use]
     pub fn to_bytes(self) -> [u8; 16] {
         let mut bytes = [0; 2 * WORD_BYTES];
@@ -111,7 +111,8 @@ mod tests {
     fn each_operation_moves_the_extent_or_is_refused() {
         let batch = LogBatch::new;
         let table = [
-            // Columns: initial extent, batch, resulting extent (`None` if the batch is refused).
+            // Each case lists the initial index range, the batch, and the resulting range (`None` if the batch is
+            // refused).
             (extent(0, 0), batch().put(0, "a").put(1, "b"), Some(extent(0, 2))),
             (extent(0, 0), batch().put(500, "a"), Some(extent(500, 501))),
             (extent(1, 4), batch().put(4, "a"), Some(extent(1, 5))),

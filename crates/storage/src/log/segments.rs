@@ -58,11 +58,11 @@ const SEGMENTS_DIRECTORY: &str = "segments";
 /// The unit that a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
 
-/// How the log uses disk and memory.
+/// The segment size and the write queue limits of a [`SegmentLog`].
 #[derive(Debug, Clone, Copy)]
 pub struct LogOptions {
-    /// Size of a segment in bytes. Disk space is allocated and freed in this unit. A larger group gets a segment of
-    /// its own.
+    /// The size of a segment file, in bytes. Disk space is allocated and freed in this unit. A write that exceeds this
+    /// size gets a larger segment of its own.
     pub segment_bytes: usize,
     /// The maximum number of batches queued for the writer thread, which bounds memory use. A caller that finds the
     /// queue full waits for one sync.
@@ -93,7 +93,7 @@ struct SegmentLogInner {
     poison: Poison,
 }
 
-/// The durable state as of the last sync.
+/// The in-memory index and metadata of the log's contents, as of the last sync.
 #[derive(Debug, Default)]
 struct DurableLog {
     extent: Extent,
@@ -103,7 +103,7 @@ struct DurableLog {
     metrics: LogMetrics,
 }
 
-/// A segment as readers see it.
+/// A segment file that is open for reading, with its metadata.
 #[derive(Debug)]
 struct Segment {
     path: PathBuf,
@@ -218,7 +218,8 @@ impl SegmentLogInner {
     }
 }
 
-/// A record to be read. Holding the file lets the read finish after the segment is removed.
+/// The file and position from which a log record can be read. The open file handle lets the read finish even if the
+/// segment is deleted.
 struct RecordLocation {
     index: u64,
     position: RecordPosition,
@@ -260,7 +261,8 @@ impl DurableLog {
         locations
     }
 
-    /// Applies the operations of a frame in this segment. `records` has the position of each entry, in order.
+    /// Updates the in-memory index and metadata with operations that were written to `segment`. `records` gives the
+    /// byte range of each appended entry, in order.
     fn apply<'a>(
         &mut self,
         segment: u64,
@@ -280,7 +282,7 @@ impl DurableLog {
                 LogOp::TruncateFrom(index) => self.positions.truncate_from(*index),
                 LogOp::PurgeThrough(index) => self.positions.purge_through(*index),
                 LogOp::PutMeta { key, value } => {
-                    // copied, because the value is a slice of a larger buffer that would stay in memory
+                    // Copy the value, because it is a slice that would keep a much larger buffer in memory.
                     self.meta.insert(*key, Bytes::copy_from_slice(value));
                 }
             }
@@ -301,7 +303,7 @@ impl DurableLog {
         self.segments.get_mut(&number).expect("the segment is open").end = end;
     }
 
-    /// The header of the next segment.
+    /// Builds the header of a new segment from the log's current state.
     fn header(&self, number: u64, previous_end: usize) -> SegmentHeader {
         SegmentHeader {
             number,
@@ -335,7 +337,7 @@ impl SegmentWriter {
         Ok((Self { shared: Arc::clone(&shared), segments_directory, active, options, reclaimer }, shared))
     }
 
-    /// Runs until the queue is closed and empty.
+    /// Writes queued batches until the queue is closed and drained, and then marks a clean shutdown.
     fn run(mut self, inbox: &Receiver<WriteRequest>) {
         while let Some(group) = next_group(inbox, self.options.group_bytes_max) {
             let _activity = Stage::LogWrite.activity("syncing the log");
@@ -416,7 +418,8 @@ impl SegmentWriter {
         file::seal(previous.path(), previous.end())
     }
 
-    /// Removes the segments, oldest first, whose entries are all purged. Readers keep the file open and can finish.
+    /// Removes the segments whose entries are all purged, oldest first. Reads in progress can finish, because they hold
+    /// the file open.
     fn reclaim_purged_segments(&self) {
         let mut durable = self.shared.durable();
         let begin = durable.extent.begin();
@@ -428,14 +431,15 @@ impl SegmentWriter {
                 break;
             }
             assert!(*oldest.key() < first_needed, "a segment is removed only after all its entries are purged");
-            // closed here, because the system frees a file's space only when its last handle is closed
+            // Close the segment's file handle before queuing its removal, because the operating system frees a file's
+            // space only when its last handle is closed.
             let path = oldest.remove().path;
             self.reclaimer.remove(path);
         }
     }
 
-    /// Writes an empty frame after the last one, to mark a clean stop. A fault here is harmless: every acknowledged
-    /// batch is durable.
+    /// Appends an empty frame to mark a clean shutdown. Errors are ignored, because every acknowledged batch is already
+    /// durable.
     fn close(&mut self) {
         if self.shared.poison.check().is_ok() {
             drop(self.append_empty_frame());
@@ -452,10 +456,11 @@ impl SegmentWriter {
     }
 }
 
-/// Returns the operations that recovery would read from a group whose write was interrupted by a power cut.
-/// `is_sector_written` takes a sector's index within the write, and returns whether the sector reached the disk. The
-/// result must be the whole group or `None`; anything else is a bug in the log. Used by simulations, whose disks hold
-/// no bytes. `salt` is the segment's salt.
+/// Simulates a power cut while `ops` are written, and returns the operations that recovery would read back. The result
+/// must be all of `ops` or `None`; anything else is a bug in the log.
+///
+/// `is_sector_written` returns whether the sector with a given index reached the disk, and `salt` is the segment's
+/// random salt. The simulator uses this function because its disks store no real bytes.
 #[must_use]
 pub fn recover_torn_write(ops: &[LogOp], salt: u64, is_sector_written: impl Fn(usize) -> bool) -> Option<Vec<LogOp>> {
     let mut content = Vec::new();
@@ -468,7 +473,8 @@ pub fn recover_torn_write(ops: &[LogOp], salt: u64, is_sector_written: impl Fn(u
     Some(found.into_iter().map(|(op, _)| op).collect())
 }
 
-/// Waits for a request, then takes further queued ones until the group reaches the byte bound.
+/// Collects the requests for the next group commit: waits for one request, then adds queued requests until their
+/// payloads reach `bytes_max`.
 fn next_group(inbox: &Receiver<WriteRequest>, bytes_max: usize) -> Option<Vec<WriteRequest>> {
     let first = inbox.recv().ok()?;
     let mut bytes = first.batch.payload_bytes();
@@ -482,7 +488,7 @@ fn next_group(inbox: &Receiver<WriteRequest>, bytes_max: usize) -> Option<Vec<Wr
 }
 
 fn respond(reply: oneshot::Sender<Result<(), StorageFault>>, outcome: Result<(), StorageFault>) {
-    // the receiver is gone if the caller dropped the future
+    // Ignore a failed send, which means that the caller has dropped the future.
     drop(reply.send(outcome));
 }
 
@@ -577,7 +583,7 @@ mod tests {
         assert!((0..4).all(|sector| torn(Some(sector)).is_none()));
     }
 
-    /// Numbers and lengths of the segment files.
+    /// Returns the number and the length in bytes of each segment file.
     fn segment_files(root: &Path) -> Vec<(u64, u64)> {
         let names = directory::list_names(&root.join(SEGMENTS_DIRECTORY)).unwrap();
         let length = |name: &String| std::fs::metadata(root.join(SEGMENTS_DIRECTORY).join(name)).unwrap().len();
@@ -616,7 +622,7 @@ mod tests {
         }
         let before = segment_files(root.path());
         assert!(before.len() > 3, "{before:?}");
-        // the log cannot remove this file, because it is already gone
+        // Delete the oldest segment by hand, so that the log's own attempt to remove it fails.
         std::fs::remove_file(file::segment_path(&root.path().join(SEGMENTS_DIRECTORY), 1)).unwrap();
         block_on(log.append(LogBatch::new().purge_through(18))).unwrap();
         drop(log);

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use seams::saturating;
 use seams::sync::Mutex;
 
-/// The minimum compaction rate. Without a backlog, each compaction runs at the ingest rate of the whole database, which
-/// is a small multiple of its own table's ingest rate.
+/// The minimum compaction rate, in bytes per second. Normally, each compaction runs at the rate at which the whole
+/// database is written, which is a small multiple of one table's write rate.
 const BYTES_PER_SECOND_MIN: u64 = 1 << 20;
-/// The compaction rate doubles for every this many surplus sorted runs.
+/// The compaction rate doubles each time the backlog grows by this number of sorted runs.
 const RUNS_PER_DOUBLING: u64 = 2;
-/// A compaction pauses after this many bytes, which take about a millisecond.
+/// The number of bytes that a compaction processes between pauses. This is about a millisecond of work.
 const STEP_BYTES: usize = 32 << 10;
 
 /// The rate limit for one database's compactions. No limit applies until the database has ingested two bulk writes.
@@ -47,7 +47,7 @@ fn rate(ingested_bytes: usize, interval: Duration, surplus_runs: u64) -> u64 {
     base_rate.saturating_mul(1 << (surplus_runs / RUNS_PER_DOUBLING).min(32))
 }
 
-/// One running compaction.
+/// Throttles one running compaction to the database's compaction rate limit.
 pub(crate) struct PacedCompaction {
     pace: CompactionPace,
     step_bytes: usize,
@@ -55,7 +55,7 @@ pub(crate) struct PacedCompaction {
 }
 
 impl PacedCompaction {
-    /// Counts a row, and sleeps if the compaction is ahead of its pace.
+    /// Records that a row of `row_bytes` bytes was compacted, and sleeps if the compaction is exceeding its rate limit.
     pub(crate) fn advance(&mut self, row_bytes: usize) {
         self.step_bytes += row_bytes;
         if self.step_bytes < STEP_BYTES {

@@ -25,7 +25,8 @@ const SUPPORTED_FILE_SYSTEMS: [rustix::fs::FsWord; 2] = [0xEF53, 0x5846_5342];
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 const STEP_BYTES: u64 = 1 << 20;
 const STEP_INTERVAL: Duration = Duration::from_millis(50);
-/// The truncation step grows so that the whole backlog would be freed in this many steps.
+/// The number of truncation steps within which all deleted files should be freed. If there is more to free, each step
+/// truncates more bytes.
 const BACKLOG_STEPS: u64 = 1_024;
 
 /// The device and the inode of a file.
@@ -81,7 +82,7 @@ struct HeldFiles {
 struct HeldFile {
     file: File,
     directory: PathBuf,
-    /// The remaining length, once the file may be truncated.
+    /// The number of bytes left to free. `None` until the file is deleted and has no other open handles.
     unused_bytes: Option<u64>,
 }
 
@@ -90,7 +91,8 @@ impl HeldFiles {
         Self { directories: Vec::new(), held: BTreeMap::new() }
     }
 
-    /// Opens new files, and finds those that are no longer used.
+    /// Opens new files in the watched directories, and marks deleted files without other open handles as ready for
+    /// truncation.
     fn scan(&mut self, has_free_space: fn(&Path) -> bool) {
         let mut linked_files = BTreeSet::new();
         for directory in self.directories.clone() {
@@ -108,7 +110,8 @@ impl HeldFiles {
         if deleted.is_empty() {
             return;
         }
-        // Handles are counted after the link count is checked, because an unlinked file cannot be opened again.
+        // Count the open handles only after confirming that the files are unlinked. An unlinked file cannot be opened
+        // again, so the counts cannot grow afterwards.
         let handles = count_handles().unwrap_or_default();
         for (id, bytes) in deleted {
             match handles.get(&id) {
@@ -123,7 +126,7 @@ impl HeldFiles {
 
     fn hold_files(&mut self, root: &Path, directory: &Path, linked_files: &mut BTreeSet<FileId>) -> io::Result<()> {
         let device = directory.metadata()?.dev();
-        // the other descriptors are left for RocksDB and for connections
+        // Use at most an eighth of the file descriptor limit, leaving the rest for RocksDB and network connections.
         let held_max =
             getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit / 8).ok()).unwrap_or(usize::MAX);
         for entry in fs::read_dir(directory)?.flatten() {
@@ -155,7 +158,8 @@ impl HeldFiles {
             let Some(bytes) = held.unused_bytes.as_mut().filter(|_| step > 0) else { return true };
             let _activity = Stage::Compaction.activity("deleting obsolete files");
             (*bytes, step) = (bytes.saturating_sub(step), step.saturating_sub(*bytes));
-            // without the sync, a journal would discard the blocks of many steps in one commit
+            // Sync after each truncation, or the file system's journal would free the blocks of many truncations in one
+            // commit.
             *bytes > 0 && held.file.set_len(*bytes).and_then(|()| held.file.sync_data()).is_ok()
         });
         backlog > 0
@@ -179,8 +183,8 @@ fn count_handles() -> io::Result<BTreeMap<FileId, usize>> {
 mod tests {
     use super::*;
 
-    /// Creates a sparse file of `steps` times `STEP_BYTES`, and returns the `HeldFiles` that hold it open, with its
-    /// path.
+    /// Creates a sparse test file that takes `steps` truncation steps to free. Returns the `HeldFiles` that hold the
+    /// file open, and the file's path.
     fn hold_sparse_file(root: &Path, steps: u64) -> io::Result<(HeldFiles, PathBuf)> {
         let path = root.join("tables/nested/1.sst");
         fs::create_dir_all(root.join("tables/nested"))?;

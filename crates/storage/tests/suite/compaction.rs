@@ -1,4 +1,5 @@
-//! Flushes during a long compaction. The test needs its own process, because all stores share RocksDB's threads.
+//! Tests that flushes do not wait for a long compaction. The test needs its own process, because all stores share
+//! RocksDB's threads.
 
 use std::sync::mpsc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The engines that production uses pass the conformance tests.
+//! Runs the storage conformance tests against the production log and key-value store.
 
 use std::sync::Arc;
 

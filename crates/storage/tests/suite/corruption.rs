@@ -23,7 +23,7 @@ fn put(kv: &dyn KvStore, value: &str) {
     kv.sync().unwrap();
 }
 
-/// Creates a store with one SST file. If `has_legacy_encoding` is set, the file has no file checksum, as if an older release had
+/// Creates a store with one SST file. If `is_legacy` is set, the file has no file checksum, as if an older release had
 /// written it.
 fn store(volume: &RocksVolume, is_legacy: bool) -> Arc<dyn KvStore> {
     let kv = volume.open().unwrap();
@@ -204,7 +204,7 @@ fn a_store_that_does_not_open_is_replaced_and_quarantined() {
 fn scrubbing_finds_flipped_bits_in_closed_and_active_log_segments() {
     let root = tempfile::tempdir().unwrap();
     let open = || SegmentLog::open(root.path(), b"node 1", LogOptions::default()).unwrap();
-    // one frame is longer than a step of the scrubber
+    // Include one frame that is larger than the scrubber reads in a single step.
     let fill = |log: &SegmentLog, first: u64| {
         for (index, length) in (first..).zip([700_000, 700_000, 3_000_000, 100]) {
             block_on(log.append(LogBatch::new().put(index, vec![7; length]))).unwrap();

@@ -1,4 +1,5 @@
-//! A data directory can be opened only by one process, with the right node and format.
+//! Tests that a data directory can be opened by only one process at a time, and only with the right node identity and
+//! format.
 
 use std::time::Duration;
 use std::{fs, path::Path};

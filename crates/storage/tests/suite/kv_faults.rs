@@ -11,7 +11,7 @@ fn open(path: &Path) -> Result<RocksKv, StorageFault> {
     RocksKv::open(path, b"cluster a, node 1", KvOptions::default())
 }
 
-/// A store with one synced row.
+/// Creates a store and durably writes one row with the given value.
 fn store_with_row(path: &Path, value: &'static str) -> RocksKv {
     let kv = open(path).unwrap();
     kv.write(WriteOptions::default(), &|changes| changes.put(Table::Live, b"row", value.as_bytes())).unwrap();
@@ -159,7 +159,7 @@ const LARGE_ROWS: u32 = 5_000;
 const LARGE_ROW: [u8; 1_000] = [7; 1_000];
 const LARGE_BYTES: usize = 5_000 * 1_004;
 
-/// Writes five megabytes, and calls `pause` between the parts.
+/// Writes five megabytes of rows in one call. If the store splits the write, it calls `pause` between the pieces.
 fn write_large(kv: &RocksKv, pause: &dyn Fn(WrittenPart)) -> Result<(), StorageFault> {
     kv.write(WriteOptions { estimated_bytes: LARGE_BYTES, pause }, &|changes| {
         for number in 0..LARGE_ROWS {
@@ -200,7 +200,7 @@ fn an_interrupted_write_leaves_nothing_on_disk() {
     let root = tempfile::tempdir().unwrap();
     let path = |name: &str| root.path().join(name);
     let kv = store_with_row(&path("store"), "value");
-    // power fails between the second and the third part
+    // Simulate a power failure after the store has written two pieces of the large write.
     let pauses = Cell::new(0);
     let cut_power = |_| {
         pauses.set(pauses.get() + 1);

@@ -17,7 +17,7 @@ fn open(path: &Path) -> Result<SegmentLog, StorageFault> {
     SegmentLog::open(path, b"cluster a, node 1", options)
 }
 
-/// A log with the entries 1 to 9 in three segments, each synced on its own.
+/// Creates a log with entries 1 to 9 in three segments, syncing each entry separately.
 fn log_with_nine_entries(path: &Path) -> SegmentLog {
     let log = open(path).unwrap();
     for index in 1..=9 {
@@ -31,7 +31,7 @@ fn create_closed_log(path: &Path) {
     drop(log_with_nine_entries(path));
 }
 
-/// The segments in order.
+/// Returns the paths of the log's segment files, oldest first.
 fn segments(path: &Path) -> Vec<PathBuf> {
     let mut files: Vec<_> = fs::read_dir(path.join("segments")).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.sort();
@@ -57,7 +57,7 @@ fn edit_file(file: &Path, change: impl FnOnce(&mut Vec<u8>)) {
     fs::write(file, content).unwrap();
 }
 
-/// Offset after the last byte of a segment that is not zero.
+/// Returns the length of a segment file, excluding its trailing zero bytes.
 fn used_bytes(file: &Path) -> usize {
     fs::read(file).unwrap().iter().rposition(|byte| *byte != 0).unwrap() + 1
 }
@@ -139,7 +139,7 @@ fn leftovers_after_the_last_write_are_never_read() {
     drop(log);
     let last = segments(copy.path()).pop().unwrap();
     let end = used_bytes(&last);
-    // complete frames of this segment, copied to another offset
+    // Simulate stale data by copying the segment's complete frames to the space after its last write.
     edit_file(&last, |content| {
         let frames = content[..end].to_vec();
         content[end.next_multiple_of(8)..][..frames.len()].copy_from_slice(&frames);

@@ -1,4 +1,4 @@
-//! Random batches, compared with a naive model: a map of entries.
+//! A property test that applies random batches to the log and to a naive in-memory model, and compares their entries.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use futures::executor::block_on;
 use proptest::prelude::*;
 use storage::{LogBatch, LogEngine, LogOp, LogOptions, SegmentLog, StorageFault};
 
-/// The log as a map, and the lowest index that it accepts.
+/// A naive model of the log: a map of entries by index, and the lowest index that may be appended.
 #[derive(Debug, Clone, Default)]
 struct LogModel {
     entries: BTreeMap<u64, Vec<u8>>,
@@ -14,7 +14,7 @@ struct LogModel {
 }
 
 impl LogModel {
-    /// The model after a batch, or `None` if the batch is refused.
+    /// Returns a copy of the model with `batch` applied, or `None` if the batch appends an entry out of order.
     fn after_batch(&self, batch: &LogBatch) -> Option<Self> {
         let mut next = self.clone();
         for op in batch.ops() {

@@ -43,7 +43,7 @@ impl MockHost {
         }
     }
 
-    /// A name that has resolved to these addresses, and whose second lookup is pending.
+    /// Creates a mock host whose first DNS lookup returned `addresses` and whose second lookup is still pending.
     async fn cached(host: &str, addresses: &[&str]) -> Self {
         let test = Self::new(host).await;
         test.complete_lookup(addresses);
@@ -158,13 +158,13 @@ async fn a_connection_to_a_cached_address_is_outdated_when_the_name_moves() {
 #[tokio::test]
 async fn a_connection_made_while_lookups_fail_is_outdated_when_the_name_resolves_to_a_new_address() {
     let test = MockHost::cached("returns.test", &[OLD_IP]).await;
-    // the name of a stopped container has no address
+    // Simulate a stopped container, whose host name resolves to no address.
     test.complete_lookup(&[]);
     test.name.wait_for_lookup().await;
     let address = format!("http://returns.test:{}", test.port);
     let dialler = Dialler::new(&address, None, DEFAULT_TIMEOUT);
     assert!(dialler.clone().connect(address.parse().unwrap()).await.is_ok() && !dialler.is_outdated());
-    // The first result is for a lookup that the connection may have started.
+    // Connecting may have started another DNS lookup, so supply an empty result before the new address.
     test.complete_lookup(&[]);
     test.complete_lookup(&[NEW_IP]);
     let outdated = async {

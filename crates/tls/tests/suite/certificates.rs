@@ -1,4 +1,4 @@
-//! TLS connections over loopback, with both sides' certificates read from files.
+//! Tests TLS connections over loopback, with both sides' certificates read from files.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -42,7 +42,7 @@ impl TestAuthority {
     }
 }
 
-/// A server that greets each client with the role it found for the client, and then echoes every byte.
+/// Starts a TLS server that sends each client the role in that client's certificate, and then echoes every byte.
 async fn serve(identity: Identity) -> SocketAddr {
     serve_at("127.0.0.1:0", identity).await
 }
@@ -73,7 +73,7 @@ async fn connect(connector: &Connector, host: &str, port: u16) -> Result<tls::Se
     connector.connect(host, port).await
 }
 
-/// The role that the server found for the client.
+/// Reads the test server's greeting, which contains the role that the server found in the client's certificate.
 async fn read_peer(stream: &mut tls::SecuredStream) -> String {
     assert_eq!(stream.read_u8().await.unwrap(), b'?');
     let mut name = vec![0; usize::from(stream.read_u8().await.unwrap())];
@@ -184,7 +184,7 @@ async fn certificates_of_another_authority_are_refused_on_both_sides_with_advice
         let refused = refusal_message(connect(&connector, "127.0.0.1", address.port()).await);
         assert!(refused.contains("not issued by the CA in --tls-ca"), "{refused}");
     }
-    // this caller trusts the server's CA, but presents a certificate of another one
+    // This client trusts the server's CA, but presents a certificate issued by a different CA.
     let mut files = foreign.issue(Role::Node(1), "node-1").files;
     assert!(matches!(
         Identity::calling(Files { authority: ca.authority.certificate_path(), ..files.clone() }),
@@ -305,7 +305,7 @@ fn an_authority_is_never_replaced_and_its_keys_are_private() {
     assert_eq!(mode(directory.join("ca.key")), 0o600);
     let issued = Authority::open(&directory).unwrap().issue(Role::Prover, &[], VALIDITY, &directory, "prover").unwrap();
     assert_eq!(mode(issued.files.own.clone().unwrap().key), 0o600);
-    // a reopened CA is the same CA
+    // A certificate issued after reopening the CA must verify against the original CA certificate.
     Identity::serving(issued.files, Role::Prover).unwrap();
 }
 
@@ -343,7 +343,7 @@ impl MountedSecret {
     }
 }
 
-/// The server's certificate on a new connection.
+/// Opens a new connection and returns the certificate that the server presents.
 async fn server_certificate(connector: &Connector, port: u16) -> Vec<u8> {
     let stream = connect(connector, "127.0.0.1", port).await.unwrap();
     stream.get_ref().1.peer_certificates().unwrap()[0].to_vec()
@@ -372,7 +372,7 @@ async fn new_files_are_used_for_new_connections_and_bad_ones_are_not() {
     open.write_all(b"x").await.unwrap();
     assert_eq!(open.read_u8().await.unwrap(), b'x');
 
-    // wrong role, expired, broken, missing: each is refused and counted once
+    // A reload is refused, and counted once, if the certificate has the wrong role or is expired, malformed or missing.
     mounted.publish("..3", &ca.issue(Role::Node(2), "another-role"));
     wait_for_refused_reloads(&identity, 1).await;
     mounted.publish("..4", &ca.issue_expired(Role::Node(1), "expired"));

@@ -1,4 +1,4 @@
-//! The expiry of a certificate chain.
+//! Tests how the expiry time of a certificate chain is computed.
 
 use std::fs;
 use std::time::SystemTime;
@@ -16,7 +16,8 @@ fn parameters(name: &str, expiry_year: i32) -> CertificateParams {
 
 #[test]
 fn a_chain_expires_with_the_first_certificate_of_its_longest_lived_path() {
-    // the leaf expires in 2200; several roots are renewals under one key
+    // The leaf certificate always expires in 2200. A case with several roots models a root certificate renewed with the
+    // same key.
     for (roots, intermediate, expected_year, expected_authority) in [
         (&[2300][..], 2300, 2200, None),
         (&[2300], 2150, 2150, Some("CN=intermediate")),

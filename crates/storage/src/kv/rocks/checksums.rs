@@ -12,9 +12,9 @@ use rocksdb_checksums::TableFile;
 
 use crate::{StorageFault, directory, uncached};
 
-/// Bytes that are read at a time.
+/// The number of bytes read from a file at a time while its checksums are computed.
 const PIECE_BYTES: usize = 1 << 20;
-/// Keeps RocksDB from opening every SST file of a database that is only inspected.
+/// The open file limit for a database that is only inspected, which prevents RocksDB from opening all of its SST files.
 const OPEN_FILES_MAX: i32 = 32;
 
 /// The running BLAKE3 hash and CRC32C of a file.
@@ -30,7 +30,8 @@ impl FileDigest {
         self.crc32c = crc32c::crc32c_append(self.crc32c, bytes);
     }
 
-    /// Adds the next piece of a file, read from the disk and not from the page cache. Returns its length, which is 0 at the end.
+    /// Reads the next chunk of `file`, bypassing the page cache, and adds it to the digest. Returns the number of bytes
+    /// read, which is 0 at the end of the file.
     pub(super) fn read_next(&mut self, file: &Path) -> Result<u64, StorageFault> {
         let before = self.length();
         self.update(
@@ -52,7 +53,8 @@ impl FileDigest {
     }
 }
 
-/// Whether a file has the length, and the CRC32C if there is one, that RocksDB recorded.
+/// Returns whether a file's length and CRC32C match the values that RocksDB recorded. If no CRC32C was recorded, only
+/// the length is compared.
 pub(super) fn matches_recorded_checksum(recorded: &TableFile, length: u64, crc32c: u32) -> bool {
     recorded.length == length && recorded.crc32c.is_none_or(|expected| expected == crc32c)
 }
@@ -70,7 +72,8 @@ pub(super) struct InspectedDatabase {
 }
 
 impl InspectedDatabase {
-    /// Verifies the MANIFEST, and that it lists exactly the SST files in the directory.
+    /// Opens the database read-only, and checks that its MANIFEST is intact and lists exactly the SST files in the
+    /// directory.
     pub(super) fn open(path: &Path) -> Result<Self, StorageFault> {
         let open_fault = |error| StorageFault::from_rocks_open(error, path);
         let mut options = Options::default();
@@ -80,14 +83,15 @@ impl InspectedDatabase {
         let families = DB::list_cf(&options, path).map_err(open_fault)?;
         let database = DB::open_cf_for_read_only(&options, path, families, false).map_err(open_fault)?;
         let files = table_files(&database, path)?;
-        // RocksDB mistakes some corruption in the last record of a MANIFEST for an interrupted write
+        // Compare the MANIFEST with the directory listing, because RocksDB mistakes some corruption in the last
+        // MANIFEST record for an interrupted write.
         if !directory::list_names(path)?.iter().filter(|name| name.ends_with(".sst")).eq(files.keys()) {
             return Err(StorageFault::corruption(path, "the MANIFEST", "it does not list the table files that exist"));
         }
         Ok(Self { database, path: path.to_owned(), files })
     }
 
-    /// Reads every block of every table.
+    /// Verifies the checksum of every block in every table.
     pub(super) fn verify_blocks(&self) -> Result<(), StorageFault> {
         rocksdb_checksums::verify_blocks(&self.database)
             .map_err(|status| StorageFault::from_status(&status, "verifying the tables", &self.path))

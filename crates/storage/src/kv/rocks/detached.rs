@@ -1,4 +1,5 @@
-//! Detached tables, stored as another generation `ledger-<n>/` that initially shares its SST files with its source.
+//! Implements [`DetachedTables`] as a separate `ledger-<n>/` database, which initially shares its SST files with the
+//! store or snapshot that it was copied from.
 
 use std::{fmt, fs, path::Path, sync::Arc};
 
@@ -7,7 +8,8 @@ use bytes::Bytes;
 use super::{Generation, KvOptions, RocksChanges, RocksInner, generation_path};
 use crate::{DetachedContent, DetachedTables, KvChanges, SnapshotSource, StorageFault, Table, WriteOptions, directory};
 
-/// Rows are read and written once, in order, so little memory is enough.
+/// The RocksDB options for temporary copies of the tables. They use little memory, because each row is read or written
+/// only once, in key order.
 const OPTIONS: KvOptions = KvOptions {
     block_cache_bytes: 16 << 20,
     write_buffer_bytes: 64 << 20,
@@ -32,7 +34,8 @@ impl RocksDetached {
             DetachedContent::Current => shared.content().copy_to(&path).and_then(|()| open_copy(&path)),
             DetachedContent::Checkpoint(source) => link_snapshot(source, &path).and_then(|()| open_copy(&path)),
         };
-        // if the removal fails, the directory is removed at the next start
+        // Remove the copy if it could not be opened. A failed removal is ignored, because the next start removes the
+        // directory.
         let opened = opened.inspect_err(|_| drop(directory::remove(&path)))?;
         Ok(Self { shared, generation, content: Some(opened) })
     }
@@ -100,7 +103,7 @@ impl Drop for RocksDetached {
         if let Some(content) = self.content.take() {
             let path = content.path.clone();
             drop(content);
-            // if the removal fails, the directory is removed at the next start
+            // Remove the temporary tables. Errors are ignored, because the next start removes the directory.
             drop(directory::remove(&path));
         }
     }

@@ -15,12 +15,13 @@ use super::{Generation, RocksKv, merges};
 use crate::pacing::{CompactionPace, PacedCompaction};
 use crate::{RowExpiry, StorageFault, Table};
 
-/// The maximum number of a table's files deleted in one call, because the caller blocks meanwhile. A flush adds only
-/// one file.
+/// The maximum number of expired files deleted from a table at a time, which limits how long the caller blocks.
+/// Deletion still keeps up, because a flush adds only one file.
 const DELETED_FILES_MAX: usize = 16;
 const FILTER_NAME: &CStr = c"expired";
 
-/// The row expiry of each table and the compaction pacing state, shared with the compaction threads.
+/// The rules that RocksDB's compaction threads apply: which rows of each table have expired, and how fast compaction
+/// may run.
 #[derive(Clone, Default)]
 pub(crate) struct Expiries {
     by_table: Arc<RwLock<BTreeMap<Table, Arc<RowExpiry>>>>,
@@ -62,7 +63,8 @@ impl CompactionFilterFactory for ExpiryFilterFactory {
     }
 }
 
-/// The filter for one compaction, with the row expiry in force when the compaction began.
+/// A RocksDB compaction filter that drops expired rows. It uses the expiry rule that was in force when the compaction
+/// started.
 struct ExpiryFilter {
     expiry: Option<Arc<RowExpiry>>,
     paced: Option<PacedCompaction>,
@@ -100,7 +102,7 @@ impl Generation {
     }
 
     fn remove_files_before(&self, table: Table, first: &[u8]) -> Result<(), rocksdb::Error> {
-        // skip level 0, whose files RocksDB does not delete by range
+        // Skip level 0, because RocksDB cannot delete level-0 files by key range.
         let files =
             self.live_files()?.into_iter().filter(|file| file.column_family_name == table.name() && file.level > 0);
         let mut ends: Vec<Vec<u8>> =

@@ -1,9 +1,10 @@
 //! The compaction settings of each table.
 //!
-//! Each flush adds a small file with keys from the whole range. Unspent outputs are short-lived and read constantly, so
-//! their tables are compacted into few sorted runs. History is written once and seldom read, so each of its runs holds
-//! one period, and is merged only with about a dozen runs of the same size. A history row is therefore rewritten once
-//! each time the ledger grows by that factor.
+//! Each flush adds a small file whose keys span the whole table. Unspent outputs are short-lived and read constantly,
+//! so their tables are compacted into few sorted runs.
+//!
+//! History is written once and seldom read, so its sorted runs are merged only when about twelve have the same size. A
+//! history row is therefore rewritten only once each time the ledger grows about twelvefold.
 
 use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
@@ -15,15 +16,17 @@ use crate::Table;
 
 /// The number of sorted runs at which compaction begins in the tables of unspent outputs.
 const UNSPENT_RUNS_MAX: i32 = 8;
-/// The size of the level that absorbs the flushes of `Meta`, `Tiles` and `Attestations`, and of its files. Every flush spans several
-/// key ranges of these tables, so with RocksDB's default of 256 MiB, every fourth flush would rewrite that much.
+/// The base level size and target file size of the `Meta`, `Tiles` and `Attestations` tables. Each flush overlaps
+/// several key ranges of these tables, so RocksDB's default level size would cause 256 MiB to be rewritten after every
+/// fourth flush.
 const FIRST_LEVEL_BYTES: u64 = 8 << 20;
-/// The range for the number of history runs that one compaction merges. Each process picks a random value, so that
-/// replicas do not all compact at once.
+/// The range from which each process randomly picks how many sorted runs of a history table to merge at once. The
+/// randomness prevents all replicas from compacting at the same time.
 const MERGE_WIDTH_RANGE: Range<u8> = 12..17;
 /// The number of sorted runs in a history table beyond which the newest runs are merged regardless of their sizes.
 const HISTORY_RUNS_MAX: i32 = 36;
-/// Sorted runs at which flushes are slowed down: more than accumulate while the largest runs are being merged.
+/// The number of sorted runs at which RocksDB slows down writes. It exceeds the number of runs that accumulate during
+/// the largest compaction.
 const WRITE_SLOWDOWN_RUNS: i32 = 100;
 const _: () =
     assert!(2 * HISTORY_RUNS_MAX < WRITE_SLOWDOWN_RUNS, "compaction begins long before flushes are slowed down");
@@ -32,13 +35,13 @@ const _: () =
 pub(super) const EXPIRY_COMPACTION_OPTION: (&str, &str) =
     ("compaction_options_universal", "{max_size_amplification_percent=200}");
 
-/// Whether a table's rows never change, and do not come in the order of their keys.
+/// Returns whether the table is a history table: its rows are immutable, and are not inserted in key order.
 pub(super) fn is_history(table: Table) -> bool {
     matches!(table, Table::Transactions | Table::Spent)
 }
 
 impl Generation {
-    /// The compaction debt: the largest number of level-0 files that any table has beyond its usual maximum.
+    /// Returns the compaction backlog: the number of excess level-0 files in the table that is furthest behind.
     pub(super) fn surplus_runs(&self) -> u64 {
         let surplus = |table| {
             let files =
@@ -61,14 +64,15 @@ pub(super) fn options(table: Table) -> Options {
         family.set_max_bytes_for_level_base(FIRST_LEVEL_BYTES);
         family.set_target_file_size_base(FIRST_LEVEL_BYTES);
     }
-    // All tables are flushed together, so a write stall in any table would stall the log. Only the number of runs is
-    // limited, because the bytes that await compaction grow with the ledger.
+    // Slow down writes only if there are too many sorted runs, and not because of pending compaction bytes, which grow
+    // with the ledger. All tables are flushed together, so a write stall in any table would stall the log.
     family.set_level_zero_slowdown_writes_trigger(WRITE_SLOWDOWN_RUNS);
     family.set_level_zero_stop_writes_trigger(2 * WRITE_SLOWDOWN_RUNS);
     family.set_soft_pending_compaction_bytes_limit(0);
     family.set_hard_pending_compaction_bytes_limit(0);
     family.set_level_compaction_dynamic_level_bytes(true);
-    // either default would rewrite all history after 30 days, on all replicas at once
+    // Disable TTL and periodic compaction. With their defaults, all replicas would rewrite all history at the same time
+    // after 30 days.
     family.set_ttl(0);
     family.set_periodic_compaction_seconds(0);
     family
@@ -84,7 +88,8 @@ pub(super) fn rewrite_period_seconds() -> u64 {
 fn history_options() -> Options {
     let [random, ..] = RandomState::new().hash_one(0).to_le_bytes();
     let width = i32::from(MERGE_WIDTH_RANGE.start + random % (MERGE_WIDTH_RANGE.end - MERGE_WIDTH_RANGE.start));
-    // the bindings have no setter for the limit of runs
+    // Pass these options as a string, because the Rust bindings have no setter for `max_read_amp`, the limit on sorted
+    // runs.
     let text = format!(
         "compaction_options_universal={{min_merge_width={width};max_merge_width={width};max_read_amp={HISTORY_RUNS_MAX};\
          max_size_amplification_percent={}}}",
@@ -117,7 +122,7 @@ mod tests {
         expiry.into_iter().for_each(|expiry| kv.expire(table, expiry).unwrap());
         let (mut merged, mut files) = (BTreeMap::new(), Vec::new());
         for flush in 0..flushes {
-            // large and random, so that merged files are as large as their parts
+            // Use large, incompressible rows, so that a compaction's output is as large as its input files.
             let mut random = vec![[0; 4_096]; usize::try_from(ROWS).unwrap()];
             blake3::Hasher::new().update(&flush.to_be_bytes()).finalize_xof().fill(random.as_flattened_mut());
             let write =
@@ -175,7 +180,7 @@ mod tests {
             let names = crate::directory::list_names(&database).unwrap();
             let newest = names.iter().filter(|name| name.starts_with("OPTIONS-")).max().unwrap();
             let options = std::fs::read_to_string(database.join(newest)).unwrap();
-            // the first column family is RocksDB's default one, which stays empty
+            // Skip the first column family, which is RocksDB's unused default.
             let settings =
                 options.split("[CFOptions").skip(2).flat_map(str::lines).filter_map(|it| it.trim().split_once('='));
             let ages = settings.filter(|(name, _)| ["ttl", "periodic_compaction_seconds"].contains(name));

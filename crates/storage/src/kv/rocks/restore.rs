@@ -1,4 +1,5 @@
-//! Receives a snapshot: files grow in `ledger-<n>.partial/`, are verified, and replace the content atomically.
+//! Restores a store from a snapshot. The received files are written to `ledger-<n>.partial/` and verified, and then
+//! atomically replace the store's database.
 
 use std::{
     collections::BTreeMap,
@@ -23,7 +24,7 @@ pub(super) struct Restore {
     manifest: Manifest,
     generation: u64,
     staging: PathBuf,
-    /// The file that is arriving in order, with its hash so far.
+    /// The name and running digest of the file being received, as long as its bytes arrive sequentially.
     current_file: Option<(String, FileDigest)>,
     /// The CRC32C of each file that arrived in order with the right hash, and so need not be hashed again.
     verified_checksums: BTreeMap<String, u32>,
@@ -134,7 +135,7 @@ impl SnapshotSink for Restore {
 impl Drop for Restore {
     fn drop(&mut self) {
         if self.staging.exists() {
-            // if the removal fails, the directory is removed at the next start
+            // Remove the received files. Errors are ignored, because the next start removes the directory.
             drop(directory::remove(&self.staging));
         }
     }

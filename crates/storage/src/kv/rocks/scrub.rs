@@ -1,4 +1,5 @@
-//! Lists the items that a scrub verifies in a store: the MANIFEST, every SST file in use, and the newest snapshot.
+//! Lists the files that a scrub (a background integrity check) verifies in a store: the MANIFEST, every SST file in
+//! use, and the newest snapshot.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -25,7 +26,8 @@ pub(super) fn items(store: &Arc<RocksInner>) -> Result<Vec<ScrubItem>, StorageFa
     for (name, file) in table_files(&content, &content.path)? {
         let path = content.path.join(&name);
         let hash = newest.as_ref().and_then(|snapshot| snapshot.verified_hash(&name, &path));
-        // a row scan would read a deleted file through its open handle
+        // Verify a file without a checksum by scanning its rows, but only if the file exists. A scan would not detect a
+        // deleted file, because RocksDB still has it open.
         if file.crc32c.is_none() && hash.is_none() && path.exists() {
             without_checksum.insert(name);
             continue;
@@ -55,14 +57,14 @@ pub(super) fn items(store: &Arc<RocksInner>) -> Result<Vec<ScrubItem>, StorageFa
     Ok(items)
 }
 
-/// Returns the scrub item for the MANIFEST, which RocksDB otherwise reads only at startup. Listing the column families
-/// reads all of its records.
+/// Returns the integrity check for RocksDB's MANIFEST, which is otherwise read only at startup. The check lists the
+/// column families, which makes RocksDB read every MANIFEST record.
 fn manifest_item(store: Weak<RocksInner>) -> ScrubItem {
     let step = move || {
         let store = store.upgrade().ok_or(StorageFault::Stopped)?;
         let path = &store.content().path;
         let read = || DB::list_cf(&Options::default(), path);
-        // the first attempt may have raced with a switch to a new MANIFEST
+        // Retry once, because the first read may have raced with RocksDB switching to a new MANIFEST.
         read().or_else(|_| read()).map_err(|error| StorageFault::from_rocks_open(error, path))?;
         Ok(ScrubStep::last(0))
     };
@@ -77,7 +79,7 @@ fn file_item(store: Weak<RocksInner>, path: PathBuf, file: TableFile, hash: Opti
                 && hash.is_none_or(|hash| hash == digest.hash())
         };
         verify_next(&mut digest, &path, is_intact).or_else(|fault| {
-            // a compaction or a restore may have deleted the file
+            // Report the fault only if the file is still in use, because a compaction or a restore may have deleted it.
             let store = store.upgrade().ok_or(StorageFault::Stopped)?;
             let content = store.content();
             let is_in_use = path.starts_with(&content.path) && table_files(&content, &path)?.contains_key(&file.name);
@@ -111,8 +113,8 @@ fn verify_next(
     }
 }
 
-/// Returns a scrub item that scans a table's rows, for tables with files from an older release that no snapshot has
-/// verified yet. The scan verifies the checksums of the data and index blocks, but not of the filters.
+/// Returns an integrity check that scans all rows of a table. It is used if the table has files from an older release,
+/// which have no whole-file checksum. The scan verifies the checksums of data and index blocks, but not of filters.
 fn rows_item(store: Weak<RocksInner>, table: Table, bytes: usize) -> ScrubItem {
     let count = |bytes: usize| saturating::to_u64(bytes);
     let mut from = Vec::new();

@@ -1,7 +1,8 @@
 //! Checkpoints on disk: `snapshots/<n>/` with the database's files and `MANIFEST.seriatim`.
 //!
-//! A snapshot appears by a rename, once it is synced and has its manifest. It is never changed afterwards. `VERIFIED.seriatim`
-//! holds the manifest's hash, and shows that the files were verified before they were hashed. Older releases do not write it.
+//! A snapshot is renamed into place once its files and manifest are synced, and is never changed afterwards.
+//! `VERIFIED.seriatim` contains the manifest's hash, and shows that the files were verified before they were hashed.
+//! Older releases do not write that file.
 
 use std::{
     fs,
@@ -32,7 +33,8 @@ use crate::{
 
 const MANIFEST_FILE: &str = "MANIFEST.seriatim";
 const VERIFIED_FILE: &str = "VERIFIED.seriatim";
-/// The longest pause between two pieces of a file that is being hashed.
+/// The maximum pause between two chunks while a snapshot file is hashed. The pauses leave disk bandwidth for the Raft
+/// log.
 const PAUSE_MAX: Duration = Duration::from_millis(10);
 
 /// The snapshots of a store, oldest first.
@@ -40,13 +42,15 @@ const PAUSE_MAX: Duration = Duration::from_millis(10);
 pub(super) struct Snapshots {
     path: PathBuf,
     stored: Mutex<Vec<Arc<StoredSnapshot>>>,
-    /// Locked while a snapshot is made.
+    /// The lock that ensures that only one snapshot is created at a time.
     create_lock: Mutex<()>,
-    /// Why a snapshot was deleted at startup, until a scrub pass reports it.
+    /// The corruption that caused a snapshot to be deleted at startup. It is stored here until the next scrub reports
+    /// it.
     startup_fault: Mutex<Option<StorageFault>>,
 }
 
-/// One snapshot. It is removed from disk once it is retired and its last reader has dropped it.
+/// A snapshot on disk. Its files are removed once newer snapshots have superseded it and its last reader has dropped
+/// it.
 #[derive(Debug)]
 pub(super) struct StoredSnapshot {
     number: u64,
@@ -62,7 +66,7 @@ impl Snapshots {
     pub(super) fn open(path: PathBuf) -> Result<Self, StorageFault> {
         directory::create(&path)?;
         directory::discard_partial(&path)?;
-        // release 0.4.0 moved files here before deleting them
+        // Remove the `trash` directory, into which release 0.4.0 moved files before deleting them.
         drop(directory::remove(&path.with_file_name("trash")));
         let mut numbers = snapshot_numbers(&path)?;
         let surplus = numbers.len().saturating_sub(SNAPSHOTS_RETAINED);
@@ -88,7 +92,7 @@ impl Snapshots {
         })
     }
 
-    /// The snapshots in a directory that can be opened, newest first. Changes nothing.
+    /// Opens all readable snapshots in a directory, newest first, without modifying the directory.
     pub(super) fn open_readable(path: &Path) -> Vec<Arc<dyn SnapshotSource>> {
         let opened =
             snapshot_numbers(path).into_iter().flatten().rev().flat_map(|number| StoredSnapshot::open(path, number));
@@ -103,7 +107,8 @@ impl Snapshots {
         self.startup_fault.lock().take()
     }
 
-    /// Makes a snapshot of the files that `fill` writes to the given directory, which `fill` has to create.
+    /// Creates a snapshot. The `fill` callback receives a path, and must create that directory and write the snapshot's
+    /// files into it.
     pub(super) fn create(
         &self,
         label: Bytes,
@@ -166,7 +171,7 @@ impl StoredSnapshot {
         &self.path
     }
 
-    /// The hash that a file had when it was verified, if this snapshot has a hard link to it.
+    /// Returns the verified hash of this snapshot's file `name`, provided that `file` is a hard link to the same file.
     pub(super) fn verified_hash(&self, name: &str, file: &Path) -> Option<Hash> {
         let entry = self.manifest.file(name).filter(|_| self.is_verified && !self.is_discarded())?;
         let (linked, other) = (fs::metadata(self.path.join(name)).ok()?, fs::metadata(file).ok()?);
@@ -207,7 +212,7 @@ impl SnapshotSource for StoredSnapshot {
 impl Drop for StoredSnapshot {
     fn drop(&mut self) {
         if self.retired.load(Ordering::Acquire) {
-            // if the removal fails, the snapshot is removed as surplus at the next start
+            // Remove the snapshot's files. Errors are ignored, because the next start removes surplus snapshots.
             drop(directory::remove(&self.path));
         }
     }
@@ -220,8 +225,8 @@ fn snapshot_numbers(path: &Path) -> Result<Vec<u64>, StorageFault> {
     Ok(numbers)
 }
 
-/// Verifies and hashes the files of a checkpoint. Files that it shares with the previous snapshot keep their hashes, which still
-/// expose later corruption to every reader.
+/// Verifies and hashes the files of a checkpoint. Files shared with the previous snapshot reuse their earlier hashes,
+/// so a reader still detects any corruption that has occurred since.
 fn build_manifest(path: &Path, label: Bytes, previous: Option<&StoredSnapshot>) -> Result<Manifest, StorageFault> {
     let database = none_if_corrupt(InspectedDatabase::open(path))?;
     let (mut files, mut are_blocks_intact) = (Vec::new(), None);
@@ -230,7 +235,8 @@ fn build_manifest(path: &Path, label: Bytes, previous: Option<&StoredSnapshot>) 
         let Some(digest) = none_if_corrupt(digest_throttled(file))? else { return Ok(None) };
         let Some(written) = database.files.get(name) else { return Ok(Some(digest.hash())) };
         if written.crc32c.is_none() && are_blocks_intact.is_none() {
-            // RocksDB verifies blocks only for a whole database
+            // The file has no CRC32C, so check block checksums instead. Do this only once, because RocksDB can verify
+            // blocks only for a whole database.
             are_blocks_intact = Some(none_if_corrupt(database.verify_blocks())?.is_some());
         }
         let is_intact =
@@ -256,7 +262,8 @@ fn none_if_corrupt<T>(outcome: Result<T, StorageFault>) -> Result<Option<T>, Sto
     outcome.map(Some).or_else(|fault| if fault.is_corruption() { Ok(None) } else { Err(fault) })
 }
 
-/// Reads a file at half speed: snapshots are rarely urgent, and the log needs the disk.
+/// Computes a file's digest at about half speed, because snapshots are rarely urgent and the Raft log needs the disk
+/// bandwidth.
 fn digest_throttled(file: &Path) -> Result<FileDigest, StorageFault> {
     let mut digest = FileDigest::default();
     loop {

@@ -1,7 +1,8 @@
 //! Replaces a store that may be too corrupt to open.
 //!
-//! The replacement is built as a complete store in `repair/`. Promoting it hard-links the old files into `quarantine/`, moves the new
-//! generation beside the old one, and replaces the pointer. Everything happens inside the store's directory, which may be a mount point.
+//! The replacement is built as a complete store in `repair/`. To activate it, the old files are hard-linked into
+//! `quarantine/`, the new database directory is moved next to the old one, and `CURRENT_LEDGER` is updated. Everything
+//! happens inside the store's directory, which may be a mount point.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,7 +19,7 @@ use crate::{KvStore, KvVolume, SnapshotSource, StorageFault};
 const STAGING_DIRECTORY: &str = "repair";
 const QUARANTINE_DIRECTORY: &str = "quarantine";
 
-/// [`KvVolume`] for a [`RocksKv`].
+/// The [`KvVolume`] that opens or replaces a [`RocksKv`] store.
 #[derive(Debug, Clone)]
 pub struct RocksVolume {
     /// The directory of the store.
@@ -78,7 +79,8 @@ impl KvVolume for RocksVolume {
         let prepared = generation_path(staged.path(), current_generation(&staged)?);
         directory::rename(&prepared, &generation_path(&self.path, next))?;
         write_generation_pointer(&self.path, next)?;
-        // The snapshots share the corrupt files. The next `open` removes the old generation and what is left of the staged store.
+        // Remove the snapshots, because they share the corrupt files. The next `open` removes the old database and the
+        // rest of the staging directory.
         remove_atomically(&self.path.join(SNAPSHOTS_DIRECTORY))
     }
 

@@ -25,14 +25,16 @@ use crate::{
     uncached::{self, BLOCK_BYTES},
 };
 
-/// The marker of a header frame. All other frames are marked by the segment's random salt plus their offset.
+/// The magic number at the start of a segment's header frame. Every other frame starts with the segment's random salt
+/// plus the frame's offset.
 pub(super) const HEADER_MARKER: u64 = u64::from_be_bytes(*b"segment1");
 const EXTENSION: &str = "segment";
-/// A buffer larger than this is freed after the write.
+/// The largest write buffer that is reused for the next write. A larger buffer is freed.
 const RETAINED_BUFFER_BYTES_MAX: usize = 4 << 20;
 
-/// The first write to a preallocated block changes metadata, which a sync then has to write too. So a small write that
-/// reaches a new block is extended with zeros to this many bytes, and the next ones only overwrite.
+/// The size to which a small write is padded with zeros when it reaches an unwritten block. The first write to a
+/// preallocated block changes file system metadata, which makes the sync slower. Padding lets the following writes
+/// avoid that cost.
 const WRITE_AHEAD_BYTES: usize = 128 << 10;
 const _: () = assert!(WRITE_AHEAD_BYTES.is_multiple_of(BLOCK_BYTES), "direct writes are whole blocks");
 const _: () = assert!(BLOCK_BYTES.is_multiple_of(frame::ALIGNMENT), "frames are aligned in the buffer as in the file");
@@ -42,17 +44,17 @@ const _: () = assert!(BLOCK_BYTES.is_multiple_of(frame::ALIGNMENT), "frames are 
 pub(super) struct SegmentHeader {
     /// The segment's number. Numbers are consecutive.
     pub(super) number: u64,
-    /// The random value from which the markers of this segment's frames are derived; see [`marker`].
+    /// A random value. Each frame in this segment starts with this salt plus the frame's offset; see [`marker`].
     pub(super) salt: u64,
     /// Offset at which the previous segment ended.
     pub(super) previous_end: u64,
     /// The range of indices that the log held, encoded by [`super::Extent::to_bytes`].
     pub(super) extent: [u8; 16],
-    /// Metadata by [`crate::MetaKey::code`], ascending.
+    /// The log's metadata as (key code, value) pairs, sorted by [`crate::MetaKey::code`].
     pub(super) meta: Vec<(u8, Vec<u8>)>,
 }
 
-/// The file name of a segment.
+/// Returns the path of the segment file with this number.
 pub(super) fn segment_path(directory: &Path, number: u64) -> PathBuf {
     directory.join(format!("{number:020}.{EXTENSION}"))
 }
@@ -63,7 +65,7 @@ pub(super) fn parse_segment_number(name: &str) -> Option<u64> {
     (digits.len() == 20).then(|| digits.parse().ok())?
 }
 
-/// A segment as found on disk.
+/// A segment file that has been read into memory, with its decoded header.
 #[derive(Debug)]
 pub(super) struct ScannedSegment {
     pub(super) path: PathBuf,
@@ -73,8 +75,9 @@ pub(super) struct ScannedSegment {
     pub(super) frames_offset: usize,
 }
 
-/// Makes reads of a segment show only what is on the disk. Without direct writes, the page cache may hold a frame that a
-/// killed process never synced, or one whose sync failed, which Linux then treats as written.
+/// Syncs a segment and evicts it from the page cache, so that later reads return only what is really on disk. Without
+/// direct I/O, the cache may contain a frame that a killed process never synced, or a frame whose sync failed but that
+/// Linux treats as written.
 pub(super) fn sync_and_evict(directory: &Path, number: u64) -> Result<(), StorageFault> {
     let path = segment_path(directory, number);
     let evict = |file: File| {
@@ -109,7 +112,7 @@ pub(super) struct ActiveSegment {
     salt: u64,
     /// Offset of the next frame.
     end: usize,
-    /// The end of the blocks that have been written, with frames or with zeros.
+    /// The file offset up to which blocks have been written, either with frames or with zero padding.
     written_end: usize,
     capacity: usize,
     tail: TailBuffer,
@@ -172,7 +175,8 @@ impl ActiveSegment {
         self.end.next_multiple_of(BLOCK_BYTES).saturating_add(length + BLOCK_BYTES) <= self.capacity
     }
 
-    /// Appends a frame and makes it durable. Returns the range in the file of each sealed record, in order.
+    /// Appends `ops` as one frame and syncs it. Returns the byte range of each checksummed record in the file, in
+    /// order.
     pub(super) fn append<'a>(
         &mut self,
         length: usize,
@@ -194,8 +198,8 @@ impl ActiveSegment {
         Ok(records)
     }
 
-    /// Redirects writes to a device where every write succeeds and every sync fails. Returns the file written to
-    /// before.
+    /// Redirects writes to a device on which every write succeeds and every sync fails. Returns the original file, so
+    /// that the test can restore it.
     #[cfg(test)]
     pub(super) fn make_syncs_fail(&mut self) -> File {
         let device = OpenOptions::new().write(true).open("/dev/null").expect("/dev/null always exists");
@@ -207,13 +211,14 @@ impl ActiveSegment {
         self.file = file;
     }
 
-    /// Writes the tail, padded to the end of its last block.
+    /// Writes the buffered bytes to the file, padded with zeros to a block boundary.
     fn write_tail(&mut self) -> Result<(), StorageFault> {
         let from = self.end - self.end % BLOCK_BYTES;
         let offset = u64::try_from(from).expect("a segment is shorter than 2^64 bytes");
         let content_bytes = self.tail.length();
         let mut length = content_bytes.next_multiple_of(BLOCK_BYTES);
-        // Only small writes are extended, because few large writes would fit into the zeroed range.
+        // Zero-fill the following blocks only for a small write, because large writes would use up the zeroed blocks
+        // too quickly to benefit.
         if from + length > self.written_end && length <= WRITE_AHEAD_BYTES / 8 {
             length = WRITE_AHEAD_BYTES.min(self.capacity - from);
         }
@@ -241,13 +246,13 @@ fn free_unused(file: &File, end: usize) -> io::Result<()> {
     if file.metadata()?.len() > length { file.set_len(length) } else { Ok(()) }
 }
 
-/// The marker of a frame at this offset.
+/// Returns the value with which a valid frame at `offset` must start: the segment's salt plus the offset.
 pub(super) fn marker(salt: u64, offset: usize) -> u64 {
     salt.wrapping_add(u64::try_from(offset).expect("a segment is shorter than 2^64 bytes"))
 }
 
-/// Allocates the whole file, so that a full disk is noticed here. If
-/// the file system cannot preallocate, the file grows as it is written.
+/// Preallocates the whole file, so that a full disk is detected before any entry is written. Creates a sparse file if
+/// the file system cannot preallocate.
 fn allocate(file: &File, bytes: usize) -> io::Result<()> {
     let length = u64::try_from(bytes).expect("a segment is shorter than 2^64 bytes");
     match rustix::fs::fallocate(file, FallocateFlags::empty(), 0, length) {
@@ -256,8 +261,8 @@ fn allocate(file: &File, bytes: usize) -> io::Result<()> {
     }
 }
 
-/// The bytes still to be written, from the start of the last partial block on. Their address is a multiple of the
-/// block size, as direct writes require.
+/// A write buffer for the end of a segment: the last partial block, followed by new data. Its memory is aligned to the
+/// block size, as direct I/O requires.
 #[derive(Debug, Default)]
 struct TailBuffer {
     memory: Vec<u8>,

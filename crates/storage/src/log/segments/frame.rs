@@ -15,7 +15,7 @@ use crate::{LogOp, MetaKey, record};
 
 /// The size of a frame's header (marker, length and checksum), which precedes the operations.
 pub(super) const HEADER_BYTES: usize = 16;
-/// Frames begin at multiples of this.
+/// The alignment of frames within a segment file, in bytes.
 pub(super) const ALIGNMENT: usize = 8;
 
 const PUT_TAG: u8 = 1;
@@ -36,8 +36,8 @@ fn op_length(op: &LogOp) -> usize {
     }
 }
 
-/// Appends a frame and the padding after it. Returns the range of each sealed record, relative to the frame's start,
-/// in order.
+/// Encodes `ops` as a padded frame and appends it to `buffer`. Returns the byte range of each checksummed record
+/// relative to the frame's start, in order.
 pub(super) fn encode<'a>(buffer: &mut Vec<u8>, marker: u64, ops: impl Iterator<Item = &'a LogOp>) -> Vec<Range<usize>> {
     let begin = buffer.len();
     buffer.extend_from_slice(&[0; HEADER_BYTES]);
@@ -67,7 +67,7 @@ pub(super) fn encode<'a>(buffer: &mut Vec<u8>, marker: u64, ops: impl Iterator<I
     records
 }
 
-/// Builds a frame around bytes that are not operations.
+/// Encodes arbitrary bytes, such as a segment header, as a checksummed frame.
 pub(super) fn encode_raw(marker: u64, content: &[u8]) -> Vec<u8> {
     let mut frame = encode_header(marker, content.len(), content).to_vec();
     frame.extend_from_slice(content);
@@ -101,7 +101,8 @@ fn encode_header(marker: u64, length: usize, operations: &[u8]) -> [u8; HEADER_B
     header
 }
 
-/// Returns the byte range of the operations, if a valid frame with this marker begins at `offset`.
+/// Returns the byte range of the payload of the frame at `offset`, or `None` unless the frame starts with `marker` and
+/// has a valid checksum.
 pub(super) fn find(content: &[u8], offset: usize, marker: u64) -> Option<Range<usize>> {
     let stored = content.get(offset..)?.first_chunk::<HEADER_BYTES>()?;
     if stored[..8] != marker.to_be_bytes() {
@@ -112,8 +113,8 @@ pub(super) fn find(content: &[u8], offset: usize, marker: u64) -> Option<Range<u
     (encode_header(marker, length, content.get(operations.clone())?) == *stored).then_some(operations)
 }
 
-/// Decodes the operations of a frame. Each put comes with the range of its sealed record in `content`. Returns `None`
-/// if the operations are malformed, which never happens in a valid frame.
+/// Decodes the operations of a frame. Each `Put` is paired with the byte range of its checksummed record in `content`.
+/// Returns `None` if the operations are malformed, which never happens in a valid frame.
 pub(super) fn decode(content: &Bytes, operations: Range<usize>) -> Option<Vec<(LogOp, Range<usize>)>> {
     let mut offset = operations.start;
     let mut ops = Vec::new();

@@ -10,11 +10,11 @@ pub(super) struct RecordPosition {
     pub(super) segment: u64,
     /// Offset of the record's first byte in the segment.
     pub(super) offset: u64,
-    /// Length of the sealed record, in bytes.
+    /// The length of the record in bytes, including its index and checksum.
     pub(super) length: u32,
 }
 
-/// Positions of contiguous entries.
+/// The on-disk positions of a contiguous range of log entries.
 #[derive(Debug, Default)]
 pub(super) struct RecordPositions {
     first_index: u64,
@@ -33,7 +33,7 @@ impl RecordPosition {
 }
 
 impl RecordPositions {
-    /// The indices whose positions are known.
+    /// Returns the range of log indices whose on-disk positions are recorded.
     pub(super) fn range(&self) -> Range<u64> {
         self.first_index..self.first_index + self.count()
     }
@@ -46,7 +46,8 @@ impl RecordPositions {
         self.positions.get(usize::try_from(index.checked_sub(self.first_index)?).ok()?).copied()
     }
 
-    /// Adds the entry that follows the last one. The first entry of an empty list may have any index.
+    /// Records the on-disk position of a new entry. `index` must directly follow the last recorded index, unless the
+    /// list is empty.
     pub(super) fn put(&mut self, index: u64, position: RecordPosition) {
         if self.positions.is_empty() {
             self.first_index = index;

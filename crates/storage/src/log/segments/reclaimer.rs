@@ -26,10 +26,11 @@ impl Reclaimer {
         Ok(Self { queue: Some(queue), thread: Some(thread) })
     }
 
-    /// Removes a segment soon. If the process crashes first, the next purge after the restart removes it.
+    /// Queues a segment file for removal. If the process crashes first, the next purge after the restart removes the
+    /// file.
     pub(super) fn remove(&self, segment: PathBuf) {
         if let Some(queue) = &self.queue {
-            // The thread exits early only after a fault, which has already stopped the log.
+            // Ignore a failed send: the thread exits early only after a fault, which has already stopped the log.
             drop(queue.send(segment));
         }
     }
@@ -47,7 +48,7 @@ impl Drop for Reclaimer {
     fn drop(&mut self) {
         drop(self.queue.take());
         if let Some(thread) = self.thread.take() {
-            // a panic has been reported by the panic hook
+            // Ignore the result, because the panic hook has already reported any panic.
             drop(thread.join());
         }
     }

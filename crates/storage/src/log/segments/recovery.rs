@@ -11,12 +11,13 @@ use crate::{LogOp, MetaKey, StorageFault, directory, log::Extent, uncached::BLOC
 
 static UNUSED_BLOCK: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
 
-/// Returns the state, and the number and end of the last segment. `fresh` allows a directory without segments.
+/// Rebuilds the log's state from its segment files. Also returns the number and end offset of the last segment. A
+/// directory without segments is an error unless `is_fresh` is set.
 pub(super) fn recover(directory: &Path, fresh: bool) -> Result<(DurableLog, Option<(u64, usize)>), StorageFault> {
     let mut durable = DurableLog::default();
     let numbers = segment_numbers(directory, fresh)?;
     let Some((&first, &last)) = numbers.first().zip(numbers.last()) else { return Ok((durable, None)) };
-    // earlier segments were synced before the next one began
+    // Sync only the last segment, because each earlier segment was synced before its successor was created.
     file::sync_and_evict(directory, last)?;
     let mut segment = file::read(directory, first)?;
     restore_from_header(&mut durable, &segment)?;
@@ -32,7 +33,7 @@ pub(super) fn recover(directory: &Path, fresh: bool) -> Result<(DurableLog, Opti
     Ok((durable, Some((segment.header.number, end))))
 }
 
-/// The numbers of the segments, which must be consecutive.
+/// Lists the numbers of the segment files, and fails if they are not consecutive.
 fn segment_numbers(directory: &Path, fresh: bool) -> Result<Vec<u64>, StorageFault> {
     let numbers: Vec<u64> =
         directory::list_names(directory)?.iter().filter_map(|name| file::parse_segment_number(name)).collect();
@@ -48,8 +49,8 @@ fn segment_numbers(directory: &Path, fresh: bool) -> Result<Vec<u64>, StorageFau
     }
 }
 
-/// Starts from the state in the oldest segment's header. Older entries have no position: their segments were removed
-/// only after they had been purged, which [`check_complete`] verifies.
+/// Initialises the log's index range and metadata from the oldest segment's header. The range may include entries from
+/// segments that have since been removed; [`check_complete`] later verifies that those entries were purged.
 fn restore_from_header(durable: &mut DurableLog, segment: &ScannedSegment) -> Result<(), StorageFault> {
     let extent = Extent::from_bytes(&segment.header.extent)
         .ok_or_else(|| corruption_fault(segment, 0, "the extent is invalid"))?;
@@ -98,7 +99,8 @@ fn replay(durable: &mut DurableLog, segment: &ScannedSegment, end: Option<usize>
 
 /// Returns whether the segment holds a valid frame after the invalid frame at `offset`.
 fn has_valid_frame_after(segment: &ScannedSegment, offset: usize) -> bool {
-    // Most of a segment is usually unused. Zeros cannot begin a frame, because their checksum is not zero.
+    // Skip the trailing zero blocks, which usually make up most of a segment. Zeros cannot start a valid frame, because
+    // their checksum is not zero.
     let last_used = segment.content.chunks(BLOCK_BYTES).rposition(|block| block != &UNUSED_BLOCK[..block.len()]);
     let used_bytes = last_used.map_or(0, |block| (block + 1) * BLOCK_BYTES);
     let mut candidates = (offset..used_bytes).step_by(frame::ALIGNMENT).skip(1);
@@ -113,7 +115,7 @@ fn check_header(durable: &DurableLog, next: &ScannedSegment) -> Result<(), Stora
     Err(corruption_fault(next, 0, "its start does not match the end of the preceding segments"))
 }
 
-/// Checks that every entry of the extent has a position.
+/// Checks that every entry in the log's index range was found in a segment.
 fn check_complete(durable: &DurableLog, directory: &Path) -> Result<(), StorageFault> {
     let Some((begin, last)) = durable.extent.bounds() else { return Ok(()) };
     let indexed_range = durable.positions.range();

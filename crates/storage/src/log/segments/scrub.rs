@@ -7,11 +7,11 @@ use super::{SegmentLogInner, file, frame};
 use crate::uncached::{self, BLOCK_BYTES};
 use crate::{DataKind, ScrubItem, ScrubStep, StorageFault};
 
-/// Bytes that one step reads, unless a frame is longer.
+/// The number of bytes that the scrub reads from a segment at a time. It reads more if a single frame is longer.
 const STEP_BYTES: usize = 1 << 20;
 
-/// Returns one scrub item for each segment. The item of the active segment covers the frames that are currently
-/// durable.
+/// Returns one integrity check for each log segment. For the segment that is being written, the check covers only the
+/// frames that are already durable.
 pub(super) fn items(log: &Arc<SegmentLogInner>) -> Vec<ScrubItem> {
     let durable = log.durable();
     let items = durable.segments.iter().map(|(&number, segment)| {
