@@ -1,4 +1,4 @@
-//! Prepares a log for a state that was replaced while Raft was not running.
+//! Aligns the Raft log with a state machine whose state was replaced while Raft was not running.
 //!
 //! At startup, openraft assumes that the log agrees with the state machine. A state from another replica can be ahead of this log, or
 //! contradict its uncommitted tail. [`align_log`] then does what Raft does when it installs a snapshot.
@@ -9,8 +9,9 @@ use storage::{LogBatch, LogEngine, MetaKey};
 use crate::config::{LogId, Vote};
 use crate::{EntryId, LogExtent, StartFault, encoding, log_store};
 
-/// Makes a log that is not in use continue after the committed entry `last`. A log that holds or has purged that entry is not
-/// changed, because this node may have acknowledged later entries. The vote never decreases. Safe to repeat.
+/// Resets an offline Raft log so that it continues after the committed entry `last`. A log that contains or has purged
+/// that entry is left unchanged, because this node may have acknowledged later entries. The operation is idempotent,
+/// and never lowers the stored vote.
 ///
 /// # Errors
 /// If the log cannot be read or written.

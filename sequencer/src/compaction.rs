@@ -1,9 +1,8 @@
-//! Bounds the log's size in bytes: when it grows too large, the machine makes a snapshot and the oldest entries are
-//! purged.
+//! Bounds the Raft log's size in bytes. When the log grows too large, the state machine takes a snapshot and the oldest
+//! entries are purged.
 //!
-//! The log keeps `log_bytes_keep` bytes for followers that lag behind (one that lags further gets a snapshot),
-//! everything that the machine needs for a restart, and the entries after a snapshot that is being sent to another
-//! node.
+//! Compaction retains `log_bytes_keep` bytes for lagging followers, the entries that the state machine needs for a
+//! restart, and the entries after any snapshot that is being sent. A follower that lags further receives a snapshot.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,10 +22,10 @@ use crate::transfers::Transfers;
 /// The pause between compaction attempts. It is long relative to the cost of a snapshot, and short relative to the
 /// growth of the log.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Time between two warnings about a snapshot that takes long.
+/// The interval between warnings about a slow snapshot.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The dependencies of compaction.
+/// The background task that compacts the Raft log.
 pub(crate) struct Compaction {
     pub(crate) raft: Raft,
     pub(crate) log: Arc<log_store::LogStoreInner>,
@@ -38,7 +37,7 @@ pub(crate) struct Compaction {
 }
 
 impl Compaction {
-    /// Runs until the node stops.
+    /// Compacts the log whenever it exceeds its size limit, until the node stops.
     pub(crate) async fn run(self) {
         let mut retained_bytes = self.log.watch_retained_bytes();
         let bytes_max = self.options.log_bytes_max;
@@ -59,7 +58,7 @@ impl Compaction {
         let Ok(Some(position)) = position else { return Some(()) };
         let position = {
             let status = self.status.borrow();
-            // a snapshot includes only applied entries, and later entries may never be applied
+            // Purge only applied entries, because a snapshot cannot include later entries, which may never be applied.
             let Some(applied) = status.applied else { return Some(()) };
             let purge_limit = self.transfers.purge_limit(position, &status.replicated, excess).min(applied.index);
             if Some(purge_limit) <= status.purged {
@@ -79,12 +78,13 @@ impl Compaction {
         self.raft.trigger().purge_log(through).await.ok()
     }
 
-    /// Waits for a snapshot that includes an applied entry, however long it takes, because a new attempt would require
-    /// a newer one. `None` if the node has stopped.
+    /// Triggers a snapshot and waits until one includes the applied entry `index`. There is no timeout, because a new
+    /// compaction attempt would need an even newer snapshot. Returns `None` if the node has stopped.
     async fn snapshot_through(&self, index: u64) -> Option<()> {
         let (mut status, mut warning_due) = (self.status.clone(), Instant::now() + WARNING_INTERVAL);
         loop {
-            // the request has no effect while a snapshot is being made, which may be an older one
+            // Trigger the snapshot on every iteration, because openraft ignores the request while an older snapshot is
+            // still being built.
             self.raft.trigger().snapshot().await.ok()?;
             let completed = status.wait_for(|status| status.snapshot >= Some(index));
             if let Ok(completed) = timeout(RETRY_INTERVAL, completed).await {

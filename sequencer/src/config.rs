@@ -1,4 +1,4 @@
-//! openraft with our types: its configuration, its runtime, and short type names.
+//! Defines openraft's configuration, async runtime and type aliases for this crate.
 
 use std::fmt::{self, Debug, Display};
 use std::future::Future;
@@ -36,7 +36,8 @@ pub(crate) type StoredMembership = alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
 pub(crate) type RaftMetrics = openraft::RaftMetrics<TypeConfig>;
 
-/// An opaque proposal. Its debug output shows only the size, also in openraft's logs.
+/// The opaque bytes of a Raft proposal. `Debug` prints only their size, so that the content stays out of openraft's
+/// logs.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Payload(pub(crate) Bytes);
 
@@ -52,7 +53,7 @@ impl Display for Payload {
     }
 }
 
-/// The machine's response to an entry.
+/// The state machine's response to an applied log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Response(pub(crate) Bytes);
 
@@ -62,8 +63,9 @@ pub(crate) struct RaftNode {
     pub(crate) address: Address,
 }
 
-/// Tokio, with every task in its node's task group, so that a simulated crash ends openraft's tasks too. It runs
-/// inside [`DeterministicRng`], whose seed comes from the node's entropy, in production and in simulations.
+/// A Tokio runtime for openraft that spawns every task in the node's task group, so that a simulated crash also aborts
+/// openraft's tasks. It is wrapped in [`DeterministicRng`], which is seeded from the node's entropy source in both
+/// production and simulations.
 pub(crate) struct SeamsRuntime(TokioRuntime);
 
 impl Debug for SeamsRuntime {
@@ -129,14 +131,16 @@ impl AsyncRuntime for SeamsRuntime {
     }
 }
 
-/// openraft's configuration. It differs from the defaults for safety, or because we do the work ourselves
-/// (docs/decisions/0001-openraft.md).
+/// Builds openraft's configuration. Defaults are overridden where they are unsafe, or where this crate implements the
+/// feature itself (docs/decisions/0001-openraft.md).
 pub(crate) fn raft_config(options: &SequencerOptions) -> Result<Arc<openraft::Config>, StartFault> {
-    // openraft's followers first wait for the leader's lease, its `election_timeout_max`, and then for a random time
+    // Split the election timeout into two parts, because an openraft follower first waits for the leader lease
+    // (openraft's `election_timeout_max`) and then for a random time.
     let lease = options.election_timeout_max / 2;
     let config = openraft::Config {
         cluster_name: "seriatim".to_owned(),
-        // openraft also uses this as the timeout of a heartbeat, so `send_heartbeats` keeps the shorter interval
+        // Set openraft's heartbeat interval to the heartbeat timeout, because openraft uses one setting for both.
+        // `HeartbeatTask` triggers the actual heartbeats at the shorter, configured interval.
         heartbeat_interval: saturating::millis(if is_injected(InjectedBug::HeartbeatTimeoutIsInterval) {
             options.heartbeat
         } else {
@@ -144,17 +148,19 @@ pub(crate) fn raft_config(options: &SequencerOptions) -> Result<Arc<openraft::Co
         }),
         election_timeout_min: saturating::millis(options.election_timeout_min.saturating_sub(lease)),
         election_timeout_max: saturating::millis(lease),
-        // openraft would silence a leader after any pause that outlasts the lease, so `contact` does this instead
+        // Disable openraft's handling of quorum loss, which would stop a leader from sending after any pause longer
+        // than its lease. The `contact` module handles quorum loss instead.
         quorum_loss_probe_interval: is_injected(InjectedBug::PauseSilencesLeader)
             .then(|| saturating::millis(options.quiet_period())),
         enable_pre_vote: Some(options.pre_vote),
-        // a restarted leader would campaign without a pre-vote, and could depose its successor
+        // Do not restore leadership after a restart, because the old leader would campaign without a pre-vote and could
+        // depose its successor.
         enable_leader_restore: Some(false),
         allow_log_reversion: Some(false),
-        // `compaction` decides when to snapshot and what to purge
+        // Disable automatic snapshots and purges, because the `compaction` module triggers both.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
-        // the log reader limits messages by bytes; this only limits the count
+        // Allow many entries per message, because the log reader already limits messages by size.
         max_payload_entries: 4096,
         backoff: Some(format!("{}ms", saturating::millis(options.heartbeat))),
         ..openraft::Config::default()

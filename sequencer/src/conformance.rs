@@ -1,4 +1,5 @@
-//! openraft's own tests of storage, run against our log store on real segments and our state machine on real snapshots.
+//! Runs openraft's storage test suite against this crate's log store and state machine, using real segment files and
+//! snapshots.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::io;
@@ -29,7 +30,7 @@ impl Default for RaftNode {
 /// The position of an empty state machine, which openraft's test suite also snapshots.
 const NOTHING_APPLIED: Applied = Applied { last: EntryId { term: 0, node: 0, index: 0 }, membership: Bytes::new() };
 
-/// A machine whose only state is its position.
+/// A test state machine that stores only its applied position.
 #[derive(Debug)]
 struct PositionMachine(RocksKv);
 
@@ -78,7 +79,8 @@ impl Machine for PositionMachine {
     }
 }
 
-/// The suite leaves gaps in its logs, which Raft never does and our store refuses. This fills them with blank entries.
+/// A log store wrapper that fills skipped indexes with blank entries. openraft's test suite skips indexes, which Raft
+/// never does and `LogStore` refuses.
 struct GaplessLog(LogStore);
 
 impl RaftLogStorage<TypeConfig> for GaplessLog {
@@ -129,7 +131,7 @@ struct FreshStores;
 impl StoreBuilder<TypeConfig, GaplessLog, StateMachine, TempDir> for FreshStores {
     async fn build(&self) -> Result<(TempDir, GaplessLog, StateMachine), StorageError<TypeConfig>> {
         let (directory, fatal, compute) = (TempDir::new().unwrap(), FatalFaultLatch::new(), Arc::new(seams::Inline));
-        // without a cache, entries are read back from disk
+        // Disable the cache, so that the tests read entries back from disk.
         let options = SequencerOptions { cache_bytes_max: 0, ..SequencerOptions::new(0) };
         let engine = SegmentLog::open(&directory.path().join("log"), b"suite", LogOptions::default()).unwrap();
         let machine = Arc::new(PositionMachine(

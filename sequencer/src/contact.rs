@@ -1,7 +1,8 @@
-//! A leader's contact with its followers: heartbeats, responses, and the periods in which it sends nothing.
+//! Triggers a leader's heartbeats, tracks its followers' responses, and decides when the leader must stop sending.
 //!
-//! Every message from a leader keeps its followers from electing another one. So a leader is silent after it has resigned, and
-//! periodically while no majority responds. That time is counted in heartbeats, so a pause of the leader itself does not count.
+//! Every message from a leader prevents its followers from starting an election. A leader therefore stops sending after
+//! it has resigned, and pauses periodically while no majority responds. The time without a majority is measured in
+//! heartbeats, so that a stall of the leader's own process does not count.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, MutexGuard};
@@ -28,7 +29,7 @@ struct ContactState {
     resigned_term: Option<u64>,
 }
 
-/// The latest response of a follower, however late it was.
+/// The arrival time and latency of a follower's latest response, even if it arrived after the timeout.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FollowerResponse {
     pub(crate) received_at: Instant,
@@ -42,7 +43,7 @@ impl FollowerContact {
             .insert(node, FollowerResponse { received_at: Instant::now(), latency: sent_at.elapsed() });
     }
 
-    /// Records that a follower is receiving entries, which shows that it hears this leader.
+    /// Updates a follower's last response time when its replication stream makes progress.
     pub(crate) fn record_progress(&self, node: NodeId) {
         self.state().responses.entry(node).and_modify(|response| response.received_at = Instant::now());
     }
@@ -90,7 +91,8 @@ impl Heartbeats {
             let latest @ (term, _) = self.majority_response();
             let is_unchanged = std::mem::replace(&mut known, latest) == latest;
             without_majority = if is_unchanged { without_majority + self.options.heartbeat } else { Duration::ZERO };
-            // followers do not respond while they store their vote for a new leader
+            // Extend the time limit by the election backoff, because followers do not respond while they sync their
+            // vote for a new leader.
             let silence_max = self.options.election_timeout_min + self.election_backoff.backoff();
             let period = (self.options.quiet_period() + self.election_backoff.backoff()).as_millis();
             let is_quiet = without_majority
@@ -105,7 +107,8 @@ impl Heartbeats {
         }
     }
 
-    /// The term, and the latest time since which a majority has responded.
+    /// Returns the current term, and the time at which the leader last had contact with a majority. That time is the
+    /// oldest response among the majority of voters that responded most recently.
     fn majority_response(&self) -> (u64, Option<Instant>) {
         let status = self.status.borrow();
         let received = |id: &NodeId| {

@@ -160,7 +160,7 @@ fn id(index: u64) -> LogId {
     applied(index).last.into()
 }
 
-/// Whether the call returns only after the stalled disk continues.
+/// Returns whether `call` blocks until the stalled disk completes its sync.
 async fn waits_for_the_disk<T>(engine: &StalledLog, call: impl Future<Output = std::io::Result<T>>) -> bool {
     let mut call = std::pin::pin!(call);
     tokio::select! {
@@ -183,12 +183,13 @@ async fn truncation_waits_for_sync() -> bool {
     waits_for_the_disk(&engine, store.truncate_after(None)).await
 }
 
-/// Whether a snapshot at this index replaces the state at index 10.
+/// Returns whether installing a snapshot taken at `index` replaces a state machine that is at index 10.
 async fn snapshot_replaces_state(index: u64) -> bool {
     let machine: Arc<MachineAtIndexTen> = Arc::default();
     let (_engine, _store, mut state) = open(&machine);
     let snapshot = SnapshotData::Received(Box::new(DiscardingSink));
-    // the restored state is always at 20; a different announced index is refused, but only after the replacement
+    // The test state machine always restores to index 20. Installing a snapshot with another index may therefore fail,
+    // but only after the state has been replaced.
     let installed = state.install_snapshot(&snapshot_meta(&applied(index)).unwrap(), snapshot).await;
     assert!(installed.is_ok() || index < 20, "{installed:?}");
     machine.restore_count.load(Ordering::Relaxed) > 0

@@ -1,8 +1,9 @@
-//! Backs off between elections, according to how long they take.
+//! Adds a backoff between Raft elections that adapts to how long elections take.
 //!
-//! openraft's timers are fixed, and start before a vote is synced. On slow disks, each election would be interrupted by the next.
-//! So after it has stored a vote, a node ignores the pre-votes that it is granted for a while. That wait doubles with each term
-//! that commits nothing, and ends with the first commit. Pre-votes change no state, so this cannot affect safety.
+//! openraft's timers are fixed, and start before a vote is synced. On slow disks, each election would be interrupted by
+//! the next. After storing a vote, a node therefore ignores granted pre-votes for a backoff period. The backoff doubles
+//! with each term that commits nothing, and is reset by the first commit. Pre-votes change no state, so this cannot
+//! affect safety.
 //!
 //! While a node is receiving a large entry, it neither campaigns nor grants pre-votes, because heartbeats are late or lost on a
 //! saturated link.
@@ -18,8 +19,8 @@ use crate::SequencerOptions;
 /// The maximum number of times that the election back-off doubles. With the default timers, this allows for syncs of
 /// about a minute.
 const BACKOFF_DOUBLINGS_MAX: u32 = 8;
-/// The head start that a last-resort candidate gives the others, in election timeouts. A voter that has seen a longer log
-/// delays its own campaign by one.
+/// The number of election timeouts by which a last-resort candidate delays its campaign, so that other voters can win
+/// first. It includes the extra timeout that those voters wait after seeing a longer log.
 const HEAD_START_TIMEOUTS: u32 = 4;
 
 #[derive(Debug)]
@@ -35,12 +36,12 @@ struct BackoffState {
     term: u64,
     /// The number of terms in which this node has stored a vote since the last commit.
     attempts: u32,
-    /// When the last vote was stored, and the wait that follows it.
+    /// The time at which the last vote was stored, and the duration of the backoff that started then.
     backoff: Option<(Instant, Duration)>,
     /// When a part of a large entry last arrived.
     last_received_at: Option<Instant>,
     is_last_resort: bool,
-    /// The first and the latest of an unbroken series of granted pre-votes.
+    /// The times at which this node was first and most recently granted a pre-vote during the current leader outage.
     pre_vote_grants: Option<(Instant, Instant)>,
 }
 
@@ -55,19 +56,21 @@ impl ElectionBackoff {
         }
     }
 
-    /// Records that storing a vote took `sync`, and starts the back-off.
+    /// Starts the election back-off after this node has stored a vote. `sync` is the time that the vote took to reach
+    /// the disk.
     pub(crate) fn record_vote(&self, term: u64, sync: Duration) {
         let mut state = self.state.lock();
         let is_new_term = std::mem::replace(&mut state.term, term) != term;
         state.attempts = state.attempts.saturating_add(u32::from(is_new_term));
         let doubled = self.vote_time * (1 << BACKOFF_DOUBLINGS_MAX.min(state.attempts.saturating_sub(1)));
-        // The other disks are probably as slow as this one. The upper limit discounts a single long stall.
+        // Scale the backoff with this node's sync time, because the other disks are probably as slow. Cap it, so that a
+        // single long stall has little effect.
         let wait = (sync * 3).clamp(doubled.saturating_sub(self.vote_time), doubled * 8);
         state.backoff = (!is_injected(InjectedBug::ElectionsWithoutBackoff)).then(|| (Instant::now(), wait));
         state.pre_vote_grants = None;
     }
 
-    /// Records the commit of an entry from this term.
+    /// Resets the backoff after an entry of `term` commits, unless this node has voted in a later term.
     pub(crate) fn record_commit(&self, term: u64) {
         let mut state = self.state.lock();
         if term >= state.term {
@@ -75,7 +78,8 @@ impl ElectionBackoff {
         }
     }
 
-    /// The additional time that each step of the current election may take. Zero once its winner has committed.
+    /// Returns the current election backoff, by which election-related timeouts are extended. It is zero once the new
+    /// leader has committed an entry.
     pub(crate) fn backoff(&self) -> Duration {
         self.state.lock().backoff.map_or(Duration::ZERO, |(_, wait)| wait)
     }
@@ -94,7 +98,8 @@ impl ElectionBackoff {
         self.state.lock().is_last_resort = is_last_resort;
     }
 
-    /// Whether a granted pre-vote that was requested at this time counts towards starting an election.
+    /// Returns whether a granted pre-vote may count towards starting an election. `requested` is the time at which the
+    /// request was sent.
     pub(crate) fn accepts_grant(&self, requested: Instant) -> bool {
         let is_receiving = self.is_receiving();
         let (mut state, now) = (self.state.lock(), Instant::now());

@@ -1,4 +1,5 @@
-//! Our own encoding of everything that openraft stores or sends. Fixed by tests, independent of serde.
+//! The disk and wire encoding of everything that openraft stores or sends. It is independent of serde, and golden tests
+//! pin its bytes.
 //!
 //! Each encoding starts with a version byte. The rest is borsh, except that opaque bytes are appended without a
 //! length, so that they can be read without copying. Anything that differs from what the encoder produces is refused.
@@ -23,16 +24,17 @@ use crate::config::{LeaderId, LogId, Membership, Payload, RaftEntry, RaftNode, S
 use crate::machine::{Applied, EntryId};
 use crate::status::{self, Leader, Members};
 
-/// First byte of every encoding on disk and on the wire. A new version gets a new number, and must be able to read
-/// the old one.
+/// The format version, which is the first byte of every encoding. Code that introduces a new version must still decode
+/// the old version.
 const VERSION: u8 = 1;
 
-/// Bytes that this version's encoder would not produce.
+/// The error for bytes that cannot be decoded. Contains the name of the expected value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{0} cannot be read")]
 pub(crate) struct Malformed(pub(crate) &'static str);
 
-/// Converts a type to and from its encoded form. `from_form` returns `None` for values that the type does not allow.
+/// Converts a type to and from a borsh-serialisable representation, `Form`. `from_form` returns `None` if the
+/// representation is not a valid value of the type.
 pub(crate) trait EncodedForm: Sized {
     type Form: BorshSerialize + BorshDeserialize;
     const NAME: &'static str;
@@ -163,7 +165,7 @@ impl EncodedForm for StoredMembership {
 }
 
 impl Applied {
-    /// The encoding on disk and in the label of a snapshot.
+    /// Encodes the applied position, for storage on disk and as the label of a snapshot.
     pub fn encode(&self) -> Bytes {
         let mut bytes = vec![VERSION];
         write(&mut bytes, &self.last);
@@ -171,7 +173,7 @@ impl Applied {
         bytes.into()
     }
 
-    /// Decodes [`Applied::encode`]; `None` for anything that it would not produce.
+    /// Decodes the output of [`Applied::encode`]. Returns `None` if the bytes are malformed.
     #[must_use]
     pub fn decode(encoded: &Bytes) -> Option<Self> {
         let mut rest = encoded.clone();
@@ -208,7 +210,7 @@ enum EntryKindForm {
     Entry,
 }
 
-/// Appends an entry. The payload comes last.
+/// Appends the encoding of `entry` to `bytes`, with the payload last.
 fn write_entry(bytes: &mut Vec<u8>, entry: &RaftEntry) {
     let id = EntryId::from(entry.log_id);
     match &entry.payload {
@@ -249,7 +251,7 @@ pub(crate) struct Record {
     pub(crate) entry: RaftEntry,
 }
 
-/// Returns the record and the new total of written bytes.
+/// Encodes `entry` as a log record. Also returns the total bytes written to the log, including this record.
 pub(crate) fn encode_record(entry: &RaftEntry, written_before: u64) -> (Bytes, u64) {
     let mut bytes = Vec::with_capacity(entry_bytes(entry) + 9);
     bytes.put_u8(VERSION);
@@ -420,11 +422,11 @@ impl EncodedForm for AppendResult<TypeConfig> {
 
 // ---- votes and leadership transfers ----
 
-/// A vote request, or the question whether the vote would be granted (pre-vote).
+/// A Raft vote request or pre-vote request.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Ballot {
     pub(crate) is_pre_vote: bool,
-    /// Whether the leader asked the candidate to take over. The encoding does not say which leader.
+    /// Whether the candidate is campaigning because of a leadership transfer. The previous leader is not encoded.
     pub(crate) is_transfer: bool,
     pub(crate) request: VoteRequest<TypeConfig>,
 }
@@ -564,14 +566,14 @@ impl EncodedForm for Duration {
     }
 }
 
-// ---- snapshots in pieces ----
+// ---- snapshot transfers ----
 
 /// One step of a snapshot transfer. A transfer is identified by the digest of its manifest.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum TransferRequest {
     /// Offers a snapshot. The response contains the position from which to continue.
     Begin { vote: Vote, manifest: Bytes },
-    /// A piece of the file with this number in the manifest.
+    /// A byte range of one snapshot file. `file` is the file's index in the manifest.
     Piece { transfer: [u8; 32], file: u32, offset: u64, bytes: Bytes },
     /// All pieces were sent: verify and install the snapshot.
     Finish { transfer: [u8; 32], vote: Vote },
@@ -646,7 +648,7 @@ pub fn sender(method: Method, body: &[u8]) -> Option<NodeId> {
 /// The receiver's response to one step of a snapshot transfer.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum TransferResponse {
-    /// The receiver has everything before this position.
+    /// The receiver has stored all snapshot data before this file and offset, so the sender continues from there.
     ResumeAt { file: u32, offset: u64 },
     /// The receiver already has this state or a newer one, or knows a newer vote.
     Done { vote: Vote },

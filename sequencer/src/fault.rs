@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use crate::machine::MachineFault;
 use crate::status::Leader;
 
-/// Why a node has stopped. It is recorded before it reaches openraft, which keeps only the text of an error.
+/// The fault that stopped a node. It is recorded before being passed to openraft, which preserves only an error's text.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum FatalFault {
     /// The log cannot be written.
@@ -19,7 +19,7 @@ pub enum FatalFault {
     /// The state machine failed.
     #[error("state machine: {0}")]
     Machine(MachineFault),
-    /// openraft stopped for another reason.
+    /// openraft stopped for a reason other than a log or state machine fault.
     #[error("{0}")]
     Raft(String),
 }
@@ -46,7 +46,7 @@ pub enum StartFault {
     /// Entries are missing at the beginning of the log.
     #[error("log: begins at {first} although it was purged through {purged:?}: replace this node, using a new node id")]
     Hole {
-        /// First index present.
+        /// The index of the first entry in the log.
         first: u64,
         /// Last index that was purged.
         purged: Option<u64>,
@@ -61,7 +61,7 @@ pub enum StartFault {
         /// The index after the last entry present.
         end: u64,
     },
-    /// Log and machine do not match, or one of them failed.
+    /// Recovery failed, because the log and the state machine are inconsistent or one of them reported a fault.
     #[error("recovery: {0}")]
     Recovery(FatalFault),
 }
@@ -100,7 +100,7 @@ pub enum ProposeFault {
     TooLarge {
         /// Size of the entry, in bytes.
         bytes: usize,
-        /// The limit, in bytes.
+        /// The maximum size of an entry, in bytes.
         bytes_max: usize,
     },
     /// It is unknown whether the entry was or will be applied.
@@ -141,7 +141,7 @@ pub enum ReadFault {
     Stopped(String),
 }
 
-/// Why a change of the members failed.
+/// Why a membership change failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MemberFault {
     /// Only the leader can change members.
@@ -150,13 +150,14 @@ pub enum MemberFault {
         /// The leader, if known.
         leader: Option<Leader>,
     },
-    /// Another change is in progress.
+    /// Another membership change is in progress.
     #[error("another membership change is still in progress")]
     InProgress,
     /// The change would be unsafe or invalid.
     #[error("refused: {0}")]
     Refused(String),
-    /// The change may still take effect. Check the members.
+    /// The outcome is unknown, and the membership change may still take effect. The caller should check the current
+    /// members.
     #[error("outcome unknown: {0}")]
     Unknown(String),
 }
@@ -165,7 +166,7 @@ fn describe_leader(leader: &Option<Leader>) -> String {
     leader.as_ref().map_or_else(|| "unknown".to_owned(), |leader| format!("{} at {}", leader.id, leader.address))
 }
 
-/// Keeps the first reason why the node cannot continue, and notifies all watchers.
+/// Stores the first fatal fault of the node, and notifies all watchers.
 #[derive(Debug, Clone)]
 pub(crate) struct FatalFaultLatch(Arc<watch::Sender<Option<FatalFault>>>);
 

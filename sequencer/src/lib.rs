@@ -1,4 +1,5 @@
-//! The total order: the nodes agree on one sequence of opaque entries, and each feeds it to its state machine.
+//! Establishes the total order with Raft: the nodes agree on one sequence of opaque entries, and each node applies it
+//! to its state machine.
 //!
 //! The leader takes proposals (bytes). Every node passes the committed entries to its [`Machine`] in order, and the
 //! leader returns its machine's responses to the proposers. Raft itself is openraft;

@@ -1,9 +1,8 @@
-//! openraft's log on a [`LogEngine`].
+//! Implements openraft's log storage on top of a [`LogEngine`].
 //!
-//! Takes entries, votes, truncations and purges; provides entries for replication and for the machine. Writes go to
-//! the engine in openraft's order. One task reports each write in the same order, once the engine has confirmed that
-//! it is durable. Entries can be read as soon as they are written, because those that are not synced yet are always
-//! in the cache.
+//! The store persists entries, votes, truncations and purges, and serves entries to replication and the state machine.
+//! Writes reach the engine in the order in which openraft issued them, and a background task acknowledges them in that
+//! order once they are durable. Entries are readable immediately, because unsynced entries are always cached.
 //!
 //! Invariants: the cache holds the end of the log without gaps. Everything reported to openraft as durable is
 //! durable. The committed position never reaches the disk before the entries that it covers, because it is written
@@ -34,17 +33,17 @@ use crate::fault::FatalFaultLatch;
 use crate::machine::Machine;
 use crate::{NodeId, SequencerOptions, StartFault};
 
-/// Writes that may wait for their sync before openraft has to wait. A few would suffice, because the engine batches
-/// them; this is only a bound.
+/// The maximum number of unsynced log writes before openraft is blocked. The limit is generous, because the log engine
+/// syncs writes in batches.
 const PENDING_WRITES_MAX: usize = 1024;
 
-/// The writing side. openraft holds the only instance.
+/// The write handle of the Raft log. openraft owns the only instance.
 pub(crate) struct LogStore {
     shared: Arc<LogStoreInner>,
     pending: mpsc::Sender<PendingWrite>,
 }
 
-/// State shared by the writing side, the readers and the reporting task.
+/// The state shared by the log's writer, its readers, and the task that acknowledges durable writes.
 pub(crate) struct LogStoreInner {
     engine: Arc<dyn LogEngine>,
     compute: Arc<dyn Compute>,
@@ -53,7 +52,7 @@ pub(crate) struct LogStoreInner {
     cache_bytes_max: usize,
     log_bytes_max: u64,
     state: Mutex<LogStoreState>,
-    /// Bytes of entries in the log. Compaction watches this.
+    /// Publishes the total size of the log's unpurged entries, which triggers compaction.
     retained_bytes: watch::Sender<u64>,
     /// The election back-off, which is updated whenever a vote or a commit is stored.
     pub(crate) election_backoff: Arc<ElectionBackoff>,
@@ -63,20 +62,20 @@ pub(crate) struct LogStoreInner {
 struct LogStoreState {
     vote: Option<Vote>,
     committed: Option<LogId>,
-    /// Whether `committed` is newer than the last value queued for the disk.
+    /// Whether `last_committed` has changed since it was last queued for writing to disk.
     committed_dirty: bool,
     purged: Option<LogId>,
-    /// The last entry present, or the last purged one.
+    /// The id of the last entry in the log, or of the last purged entry if the log is empty.
     last: Option<LogId>,
     /// Total bytes ever written to the log, up to and including `last`.
     written_bytes: u64,
-    /// Total bytes ever written to the log, up to and including `purged`.
+    /// The total number of bytes ever written to the log, up to and including `last_purged`.
     purged_bytes: u64,
     /// Total bytes ever written to the log, up to and including an entry that is known to be committed.
     committed_bytes: u64,
-    /// Every entry before this index is durable.
+    /// The index after the last entry that is known to be synced to disk.
     durable_end: u64,
-    /// Counts truncations and purges, so that a reader can detect one.
+    /// A counter that increases with every truncation or purge, so that readers can detect concurrent removals.
     removal_count: u64,
     cache: Cache,
     sync_times: SyncTimes,
@@ -91,7 +90,8 @@ impl LogStoreState {
         index_after(self.purged)
     }
 
-    /// Called after every change of the cache.
+    /// Asserts that the cache ends where the log ends, and contains every unsynced entry. Call this after every change
+    /// to the cache.
     fn assert_invariants(&self) {
         assert_eq!(self.cache.end(), self.end(), "the cache holds the end of the log");
         assert!(self.cache.first() <= self.durable_end, "an entry stays in the cache until it is durable");
@@ -119,7 +119,7 @@ impl LogStoreInner {
         self.state().sync_times.sustained_sync_time()
     }
 
-    /// The bytes of the entries that are not committed. It is an estimate, because it must not wait for the disk.
+    /// Estimates the total size of the uncommitted entries, without reading from disk.
     pub(crate) fn uncommitted_bytes(&self) -> u64 {
         let state = self.state();
         state.written_bytes.saturating_sub(state.committed_bytes.max(state.purged_bytes))
@@ -130,20 +130,22 @@ impl LogStoreInner {
         self.engine.append(LogBatch::new()).await
     }
 
-    /// Writes the committed position now, instead of with the next entries. It is queued after those that it covers.
+    /// Writes the commit index to disk now, instead of with the next append. The write is queued after the entries that
+    /// it covers.
     pub(crate) async fn write_committed(&self) -> Result<(), StorageFault> {
         let durable = {
             let state = self.state();
-            // a position from a snapshot may be ahead of what the log has been given so far
+            // Skip a commit index that is outside the log. After a snapshot is installed, the index can be ahead of the
+            // log.
             let committed = state.committed.filter(|id| (state.begin()..state.end()).contains(&id.index));
             let Some(committed) = committed else { return Ok(()) };
-            // queued under the lock, so that it cannot overwrite a newer position
+            // Queue the write while holding the lock, so that it cannot overwrite a newer commit index.
             self.engine.append(LogBatch::new().put_meta(MetaKey::Committed, encoding::encode(&committed)))
         };
         durable.await
     }
 
-    /// Watches the bytes of entries in the log. Watchers are woken only above the limit.
+    /// Subscribes to the log's size in bytes. Subscribers are notified only while the size exceeds `log_bytes_max`.
     pub(crate) fn watch_retained_bytes(&self) -> watch::Receiver<u64> {
         self.retained_bytes.subscribe()
     }
@@ -158,7 +160,8 @@ impl LogStoreInner {
     }
 }
 
-/// Opens the log and starts the reporting task. Returns the writing side and the shared state.
+/// Opens the log, and spawns the task that acknowledges durable writes. Returns the write handle and the state shared
+/// with readers.
 pub(crate) fn open(
     options: &SequencerOptions,
     engine: Arc<dyn LogEngine>,
@@ -189,11 +192,11 @@ pub(crate) fn open(
 pub struct LogExtent {
     /// The index of the first entry that is not purged.
     pub begin: u64,
-    /// The index after the last entry, which may be purged.
+    /// The index that the next appended entry would get.
     pub end: u64,
     /// The index after the last entry that is stored as committed.
     pub committed_end: u64,
-    /// The term and the node of the last vote. A later vote is greater.
+    /// The term and node id of the last stored vote. Later votes compare as greater.
     pub vote: (u64, NodeId),
 }
 
@@ -201,7 +204,7 @@ impl LogExtent {
     /// Reads the extent of a log that is not in use.
     ///
     /// # Errors
-    /// As [`crate::Sequencer::start`].
+    /// [`StartFault`] if the log cannot be read or decoded, or is missing entries.
     pub fn read(engine: &dyn LogEngine) -> Result<Self, StartFault> {
         let state = load(engine)?;
         let vote = state.vote.map(|vote| (vote.leader_id.term, vote.leader_id.node_id));

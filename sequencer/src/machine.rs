@@ -17,7 +17,7 @@ pub struct EntryId {
     pub term: u64,
     /// The leader that proposed the entry.
     pub node: NodeId,
-    /// Position in the log. The first entry has 0, and there are no gaps.
+    /// The entry's index in the Raft log. Indexes are consecutive and start at 0.
     pub index: u64,
 }
 
@@ -27,13 +27,13 @@ impl fmt::Display for EntryId {
     }
 }
 
-/// The progress of a machine. The machine stores it atomically with the effects of the last entry, and labels its
-/// snapshots with the encoding.
+/// The last entry and membership that a state machine has applied. The state machine stores this position atomically
+/// with the entry's effects, and uses its encoding to label snapshots.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {
     /// The last entry applied.
     pub last: EntryId,
-    /// The last [`EntryKind::Membership`] that was applied, unchanged. Empty before the first.
+    /// The bytes of the last applied [`EntryKind::Membership`] entry, or empty if none has been applied.
     pub membership: Bytes,
 }
 
@@ -51,9 +51,9 @@ pub struct CommittedEntry {
 pub enum EntryKind {
     /// The empty entry with which a new leader begins its term.
     Blank,
-    /// A change of the cluster's members. Opaque; the machine keeps it for [`Applied::membership`].
+    /// An encoded membership change. The state machine stores the opaque bytes in [`Applied::membership`].
     Membership(Bytes),
-    /// Bytes that were proposed, which the sequencer does not read.
+    /// An application entry with the proposed bytes, which are opaque to the sequencer.
     Entry(Bytes),
 }
 
@@ -63,30 +63,32 @@ pub enum EntryKind {
 /// [`Machine::try_apply`], which must not block. Applying and [`Machine::finish_restore`] never run at the same time.
 /// [`Machine::snapshot`] may run during `apply`, but not during `finish_restore`. Every fault stops the node.
 pub trait Machine: Send + Sync + Debug + 'static {
-    /// The progress of the machine. After a start, this is the progress on its own disk. `None` if nothing is
-    /// applied.
+    /// Returns the state machine's applied position, or `None` if no entry has been applied. After a restart, this is
+    /// the position stored on disk.
     fn applied(&self) -> Result<Option<Applied>, MachineFault>;
 
-    /// Applies entries that follow the last applied one, in order, and returns a response for each. A response goes
-    /// to the proposer if it waits on this node; it is empty for entries that have none.
+    /// Applies the next committed entries in order, and returns one response per entry, which may be empty. Each
+    /// response is delivered to the entry's proposer if it is waiting on this node.
     ///
     /// # Errors
     /// The effects cannot be stored, or an invariant is violated.
     fn apply(&self, entries: Vec<CommittedEntry>) -> Result<Vec<Bytes>, MachineFault>;
 
-    /// Announces an entry that was appended to the log, and may never be committed. Called on the runtime, so it must not block.
+    /// Notifies the state machine that an entry was appended to the log. The entry may never be committed. This method
+    /// runs on the async runtime, so it must not block.
     fn appended(&self, _index: u64, _entry: &Bytes) {}
 
-    /// Applies one entry as [`Machine::apply`] does, if that takes no longer than waking a thread and waits for nothing. Otherwise
-    /// it changes nothing, and returns `None`.
+    /// Applies one entry inline, if that does not block and costs no more than waking another thread. Otherwise changes
+    /// nothing and returns `None`, and the caller uses [`Machine::apply`].
     ///
     /// # Errors
-    /// As [`Machine::apply`].
+    /// The effects cannot be stored, or an invariant is violated.
     fn try_apply(&self, _entry: &CommittedEntry) -> Result<Option<Bytes>, MachineFault> {
         Ok(None)
     }
 
-    /// Index of the last entry whose effects survive a power cut without the log. The log keeps every later entry.
+    /// Returns the index of the last entry whose effects are durable in the state machine's own storage. The log
+    /// retains all later entries.
     fn durable_index(&self) -> Option<u64>;
 
     /// Takes a durable and consistent snapshot of the applied state, labelled with [`Applied::encode`]. Afterwards,
@@ -118,12 +120,13 @@ pub struct MachineFault {
 }
 
 impl MachineFault {
-    /// A fault whose message tells the operator what to do.
+    /// Creates a fault. `message` should tell the operator what to do.
     pub fn new(message: impl Into<String>) -> Self {
         MachineFault { message: message.into(), is_corruption: false, source: None }
     }
 
-    /// A fault with the message of its cause. `is_corruption` says whether the machine's stored state is corrupt.
+    /// Creates a fault that wraps `source` and uses its message. `is_corruption` says whether the stored state is
+    /// corrupt.
     pub fn caused_by(is_corruption: bool, source: impl Error + Send + Sync + 'static) -> Self {
         MachineFault { message: source.to_string(), is_corruption, source: Some(Arc::new(source)) }
     }

@@ -1,4 +1,4 @@
-//! Membership changes: one node at a time, and only if a majority remains able to decide.
+//! Changes the Raft membership one node at a time, and only if a majority of the voters remains available.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -27,7 +27,8 @@ impl Sequencer {
         self.add_learner_since(id, address, None).await
     }
 
-    /// Like [`Self::add_learner`], but only if no other node has led since this one proposed the entry `since`.
+    /// Adds a learner, provided that leadership has not changed since this node proposed the entry `since`. See
+    /// [`Self::add_learner`].
     #[compiled_once]
     pub async fn add_learner_since(
         &self,
@@ -45,7 +46,7 @@ impl Sequencer {
         self.change_membership(ChangeMembers::AddNodes(BTreeMap::from([(id, RaftNode { address })])), since).await
     }
 
-    /// Records a member's new address. The caller must have verified that the member is there.
+    /// Changes a member's address. The caller must have verified that the member is reachable at the new address.
     #[compiled_once]
     pub async fn move_member(&self, id: NodeId, address: Address) -> Result<(), MemberFault> {
         let _one_at_a_time = self.member_changes().lock().await;
@@ -60,7 +61,7 @@ impl Sequencer {
         }
     }
 
-    /// Gives a learner a vote, if it has caught up.
+    /// Promotes a learner to a voter, if it has caught up.
     ///
     /// # Errors
     /// [`MemberFault`]. Refused while the learner lags behind, because the cluster would have to wait for it.
@@ -68,7 +69,8 @@ impl Sequencer {
         self.promote_since(id, None).await
     }
 
-    /// Like [`Self::promote`], but only if no other node has led since this one proposed the entry `since`.
+    /// Promotes a learner, provided that leadership has not changed since this node proposed the entry `since`. See
+    /// [`Self::promote`].
     #[compiled_once]
     pub async fn promote_since(&self, id: NodeId, since: Option<EntryId>) -> Result<(), MemberFault> {
         let _one_at_a_time = self.member_changes().lock().await;
@@ -98,7 +100,8 @@ impl Sequencer {
         self.remove_since(id, None).await
     }
 
-    /// Like [`Self::remove`], but only if no other node has led since this one proposed the entry `since`.
+    /// Removes a member, provided that leadership has not changed since this node proposed the entry `since`. See
+    /// [`Self::remove`].
     #[compiled_once]
     pub async fn remove_since(&self, id: NodeId, since: Option<EntryId>) -> Result<(), MemberFault> {
         let _one_at_a_time = self.member_changes().lock().await;
@@ -163,14 +166,15 @@ impl Sequencer {
         Ok(status)
     }
 
-    /// Waits until the members are committed. An uncommitted change may be undone, so it must not be reported as
-    /// done.
+    /// Waits until the current membership is committed, and returns the status. An uncommitted change may be undone, so
+    /// it must not be reported as complete.
     async fn committed_members(&self) -> Result<Status, MemberFault> {
         let mut watch = self.watch();
-        // openraft also refuses a change until the leader has committed an entry of its own term
+        // Also wait for the leader to commit an entry of its own term, because openraft refuses membership changes
+        // until then.
         let is_ready = |now: &Status| now.members.committed && now.committed.is_some_and(|id| id.term == now.term);
         let committed_members = watch.wait_for(|now| now.role != RaftRole::Leader || is_ready(now));
-        // the status decides, whether the wait succeeded or timed out
+        // Ignore a timeout, because the status is checked again below.
         drop(timeout(self.options().election_timeout_max, committed_members).await);
         let status = self.require_leader()?;
         if status.members.committed { Ok(status) } else { Err(MemberFault::InProgress) }
@@ -188,17 +192,18 @@ impl Sequencer {
     }
 
     fn require_caught_up(&self, status: &Status, id: NodeId) -> Result<(), MemberFault> {
-        // this node may be the learner itself, if the leader that began its promotion failed; the change has to be
-        // completed
+        // Treat the leader itself as caught up. It may have to complete its own promotion, if the previous leader
+        // failed during that change.
         if id == self.id() {
             return Ok(());
         }
         let matched = status.replicated.get(&id).copied().flatten();
-        // a snapshot may take long, even if the node lags by only a few entries
+        // Refuse a node that needs a snapshot, because the transfer may be slow even if the node lags by only a few
+        // entries.
         if matched < status.purged {
             return Err(MemberFault::Refused(format!("node {id} has yet to receive a snapshot")));
         }
-        // an empty node grants no vote
+        // Refuse a node with an empty log, because it would not grant votes.
         let Some(matched) = matched else {
             return Err(MemberFault::Refused(format!("node {id} has not stored an entry yet")));
         };
@@ -211,8 +216,8 @@ impl Sequencer {
         Ok(())
     }
 
-    /// Counts the voters that respond. A new leader has no responses yet, so this waits up to an election timeout for a
-    /// majority.
+    /// Waits up to an election timeout for a majority of `voters` to respond, and returns how many have responded. The
+    /// wait is needed because a new leader has no responses yet.
     async fn await_majority(&self, voters: &BTreeSet<NodeId>) -> usize {
         let deadline = Instant::now() + self.options().election_timeout_max;
         loop {

@@ -1,8 +1,8 @@
-//! openraft's messages over a [`Transport`]: client and server side.
+//! Sends and serves openraft's messages over a [`Transport`].
 //!
-//! Each follower gets entries in one ordered stream, with many messages in flight. Heartbeats, votes and leadership
-//! transfers are single calls, so that entries do not delay them. Nothing here retries: openraft knows which messages
-//! are worth it, and backs off if a node is unreachable.
+//! Each follower receives entries in one ordered stream, with many messages in flight. Heartbeats, votes and leadership
+//! transfers are unary calls, so that entries do not delay them. This module never retries: openraft decides what to
+//! resend, and backs off if a node is unreachable.
 
 mod peer;
 mod pipeline;
@@ -71,8 +71,8 @@ impl RaftNetworkFactory<TypeConfig> for PeerFactory {
     }
 }
 
-/// openraft retries after a pause if a node is unreachable or refuses the call (because it is starting or stopping),
-/// and at once if a message was lost.
+/// Converts a call error to the openraft error that selects the right retry behaviour. openraft backs off if a node is
+/// unreachable or refuses the call (while starting or stopping), and retries a lost message immediately.
 fn rpc_error(error: &CallError) -> RPCError<TypeConfig> {
     match error {
         CallError::Unreachable(_) | CallError::Refused { .. } => RPCError::Unreachable(Unreachable::new(error)),

@@ -1,4 +1,5 @@
-//! Lets a node defer the leader's offer of a state, and install an independently verified state instead.
+//! Lets a node defer a snapshot or initial log that the leader offers, and install an independently verified state
+//! instead.
 //!
 //! The leader repeats a deferred offer, and retains its log in the meantime. Once the node has a state that is at least
 //! as new, it treats the offer like any snapshot that it does not need.
@@ -18,13 +19,15 @@ use crate::snapshot_transfer::DEFERRED;
 use crate::state_machine::{self, RaftSnapshot, SnapshotData};
 use crate::{Applied, Members, NodeId, Sequencer};
 
-/// A leader's message that would give this node its state: the beginning of a snapshot, or of the log.
+/// A leader's offer to replicate its state to this node: the first message of a snapshot transfer, or an append to an
+/// empty log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StateOffer {
     vote: Vote,
-    /// The log index that a state must include in order to replace the offered state.
+    /// The last Raft log index of the offered state. A state fetched from other members must reach at least this index
+    /// to replace the offer.
     pub index: u64,
-    /// The members that the snapshot claims.
+    /// The cluster members according to the offered snapshot. They have not been verified.
     pub members: Members,
 }
 
@@ -34,13 +37,14 @@ impl StateOffer {
         self.vote.leader_id.node_id
     }
 
-    /// Returns the refusal that defers an offer.
+    /// Returns the error that tells the leader to offer its state again later.
     #[must_use]
     pub fn deferral() -> CallError {
         refused(DEFERRED, "this node is fetching a state co-signed by other members")
     }
 
-    /// Whether a message of [`seams::Method::RaftSnapshotChunk`] belongs to a transfer that has begun.
+    /// Returns whether a [`seams::Method::RaftSnapshotChunk`] message continues a snapshot transfer, rather than
+    /// starting one.
     #[must_use]
     pub fn continues_transfer(body: &Bytes) -> bool {
         matches!(
@@ -49,8 +53,8 @@ impl StateOffer {
         )
     }
 
-    /// Interprets an append as a state offer, which applies only to a node without a log. Also returns whether the
-    /// append has entries.
+    /// Interprets an append request as the leader's offer of its state. Use this only on a node with an empty log. Also
+    /// returns whether the request contains entries.
     #[must_use]
     pub fn from_append(body: &Bytes) -> Option<(Self, bool)> {
         let request = encoding::decode_append(body.clone()).ok()?;
@@ -77,7 +81,8 @@ impl Sequencer {
             && *self.watch_applied().borrow() < Some(offer.index)
     }
 
-    /// Installs a committed state at `position` in the state machine, instead of the offered state.
+    /// Installs the independently fetched state in `sink` instead of the state that the leader offered. `position` must
+    /// be committed.
     #[compiled_once]
     pub async fn install(
         &self,
@@ -88,7 +93,7 @@ impl Sequencer {
         let metrics = self.raft().metrics().borrow_watched().clone();
         let vote = if metrics.vote.committed && metrics.vote > offer.vote { metrics.vote } else { offer.vote };
         let (last, committed) = (position.last, self.status().committed);
-        // check the preconditions that openraft would assert
+        // Check openraft's preconditions here, because openraft panics if they are violated.
         let is_covered_by_vote =
             vote.committed && (last.term, last.node) <= (vote.leader_id.term, vote.leader_id.node_id);
         if !is_covered_by_vote || committed.is_some_and(|committed| last.index <= committed.index) {
@@ -101,7 +106,7 @@ impl Sequencer {
         if is_installed { Ok(()) } else { Err("the leader has changed".to_owned()) }
     }
 
-    /// The snapshot that this node offers to others. It is made if there is none.
+    /// Returns the snapshot that this node sends to other nodes, and takes one first if none exists.
     ///
     /// # Errors
     /// The reason why the node has stopped.

@@ -1,4 +1,4 @@
-//! Options of a node.
+//! The timeouts and size limits of a Raft node.
 
 use std::time::Duration;
 
@@ -17,42 +17,46 @@ pub struct SequencerOptions {
     pub id: NodeId,
     /// Interval at which the leader sends heartbeats.
     pub heartbeat: Duration,
-    /// A follower starts an election after a random time without heartbeats, between this and
-    /// [`Self::election_timeout_max`]. A candidate retries after a random time between this minus half of the maximum,
-    /// and half of the maximum. It waits longer after failed elections. This has to be at least three quarters of the
-    /// maximum, which leaves at least a quarter of it for the first round of votes.
+    /// The shortest time without heartbeats after which a follower starts an election. The actual timeout is random, up
+    /// to [`Self::election_timeout_max`].
+    ///
+    /// A candidate retries after a random time between `min - max / 2` and `max / 2`, and backs off after failed
+    /// elections. The minimum must be at least three quarters of the maximum, so that the first vote has at least
+    /// `max / 4` to complete.
     pub election_timeout_min: Duration,
-    /// The longest election timeout. For half of this time after a heartbeat, a node rejects vote requests. A leader
-    /// that stalls for longer than that, but for less than [`Self::election_timeout_min`], can therefore be replaced
-    /// only by a node that had already missed its heartbeats. A leader that runs for the minimum timeout without a
-    /// response from a majority stops sending, so that the other nodes can elect a leader that receives their
-    /// responses.
+    /// The longest time without heartbeats after which a follower starts an election.
+    ///
+    /// Half of this time is the leader lease: a node rejects vote requests for that long after a heartbeat. If a leader
+    /// stalls beyond its lease but for less than [`Self::election_timeout_min`], only a node that had already missed
+    /// heartbeats can replace it. A leader without responses from a majority for the minimum timeout stops sending, so
+    /// that the other nodes can elect a new leader.
     pub election_timeout_max: Duration,
-    /// Whether a candidate first asks if it could win, so that a node that returns after a network failure does not
-    /// depose the leader.
+    /// Whether Raft's pre-vote phase is enabled. It prevents a node that reconnects after a network failure from
+    /// deposing the leader.
     pub pre_vote: bool,
-    /// The stream to a follower is reopened after this long without progress. The time grows for a follower whose disk needs more.
+    /// The time without progress after which a follower's replication stream is reopened. The timeout grows for a
+    /// follower with a slow disk.
     pub append_timeout: Duration,
-    /// How long a piece of a snapshot may make no progress.
+    /// The time without progress after which sending one piece of a snapshot times out.
     pub snapshot_piece_timeout: Duration,
     /// Timeout for a node to verify and install a received snapshot.
     pub snapshot_install_timeout: Duration,
     /// Size of a piece of a snapshot, in bytes. Pieces are copied on the async runtime, so large ones delay commits.
     pub snapshot_piece_bytes: usize,
-    /// Largest entry, in bytes.
+    /// The maximum size of a log entry, in bytes.
     pub entry_bytes_max: usize,
-    /// Approximate size of a message with entries, in bytes. Only a single large entry exceeds it.
+    /// The approximate size limit of an append message, in bytes. A message can exceed it by at most one entry.
     pub append_bytes_max: usize,
-    /// Approximate size of the entries passed to the machine together, in bytes.
+    /// The approximate limit on the total size of the entries passed to the state machine in one call, in bytes.
     pub apply_bytes_max: usize,
     /// The maximum number of entries passed to the state machine together.
     pub apply_entries_max: usize,
-    /// Total size of pending proposals, in bytes. Further ones are refused.
+    /// The maximum total size of pending proposals, in bytes. Proposals beyond this limit are refused.
     pub proposal_bytes_max: usize,
     /// The size limit of the cache of recent entries, in bytes. Entries that are not synced yet stay cached beyond this
     /// limit.
     pub cache_bytes_max: usize,
-    /// The log is compacted when it holds more than this many bytes.
+    /// The log size, in bytes, above which the log is compacted.
     pub log_bytes_max: u64,
     /// Bytes that compaction keeps for followers that lag behind.
     pub log_bytes_keep: u64,
@@ -100,18 +104,20 @@ impl SequencerOptions {
         self.election_timeout_max / 8
     }
 
-    /// How long a heartbeat delays the next one: about two round trips. openraft requires less than the timeout of a vote.
+    /// Returns how long the leader waits for a heartbeat response before sending the next heartbeat: about two round
+    /// trips. openraft requires this to be shorter than the vote timeout.
     pub(crate) fn heartbeat_timeout(&self) -> Duration {
         (self.vote_time() * 4 / 5).max(self.heartbeat)
     }
 
-    /// The time that a candidate has for its first round of votes, which takes two syncs and a round trip.
+    /// Returns the time that a candidate has to collect votes on its first attempt, which takes two syncs and a round
+    /// trip.
     pub fn vote_time(&self) -> Duration {
         self.election_timeout_min.saturating_sub(self.election_timeout_max / 2)
     }
 
-    /// How long a leader must be silent for an election. Its last heartbeat may arrive late, and followers need a pre-vote after
-    /// their own timeout.
+    /// Returns how long a leader must stop sending for its followers to start an election. This covers a late
+    /// heartbeat, the election timeout and the pre-vote.
     pub(crate) fn quiet_period(&self) -> Duration {
         self.election_timeout_max + self.heartbeat_timeout() * 3
     }

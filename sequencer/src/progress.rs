@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use crate::config::TypeConfig;
 use crate::{NodeId, Sequencer, encoding};
 
-/// The work that a leader has not completed.
+/// The size of a leader's uncommitted entries, and whether a majority still acknowledges the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Backlog {
     /// The approximate size of the entries that are not committed.
@@ -20,7 +20,7 @@ pub struct Backlog {
 }
 
 impl Sequencer {
-    /// The backlog of this node, if it leads.
+    /// Returns this node's backlog of uncommitted entries. The result is meaningful only on the leader.
     pub fn backlog(&self) -> Backlog {
         let confirmed = self.raft().metrics().borrow_watched().last_quorum_acked;
         let is_confirmed =
@@ -33,7 +33,8 @@ impl Sequencer {
         self.log().sync_time()
     }
 
-    /// While this is set, the node starts an election only if no other node has won for several election timeouts.
+    /// Sets whether this node campaigns only as a last resort, after no other node has won for several election
+    /// timeouts.
     pub fn set_last_resort(&self, is_last_resort: bool) {
         self.log().election_backoff.set_last_resort(is_last_resort);
     }
@@ -47,7 +48,7 @@ impl Sequencer {
             return;
         }
         self.publish_transfer(successor);
-        // not awaited, because openraft may be waiting for the disk
+        // Start the leadership transfer in a separate task, because openraft may be blocked on the disk.
         let raft = self.raft().clone();
         drop(seams::tasks::spawn(async move { raft.trigger().transfer_leader(successor).await }));
         let mut statuses = self.watch();
@@ -56,10 +57,11 @@ impl Sequencer {
         }
         self.contact().resign(term);
         let Some(at) = self.status().members.address(successor).cloned() else { return };
-        // The request names no entry that the successor must have. The voters still compare their logs with the successor's.
+        // Omit the last log id, so that the successor campaigns even if it lags. This is safe, because voters still
+        // compare their logs with the successor's.
         let request = encoding::encode(&TransferLeaderRequest::<TypeConfig>::new(vote, successor, None));
         let time_limit = self.options().election_timeout_max;
-        // if the request is lost, the followers' timeouts start the election
+        // Ignore a failed request, because the followers' election timeouts then start the election.
         drop(self.transport().call_node(successor, &at, Method::RaftTransferLeader, request, time_limit).await);
     }
 }

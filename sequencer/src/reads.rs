@@ -34,7 +34,8 @@ impl Sequencer {
                     ReadIndexResponse::NotLeader(Some(leader)) if leader.id != self.id() => leader,
                     ReadIndexResponse::NotLeader(_) => return Err(ReadFault::NotLeader { leader: None }),
                 };
-                // a frozen leader never responds, and cancelling the request loses nothing
+                // Retry as soon as another leader is known, because a stalled leader may never respond. The request is
+                // safe to cancel.
                 tokio::select! {
                     () = self.wait_for_new_leader(&leader) => {}
                     index = self.read_index_from_leader(&leader, timeout) => return index,
@@ -44,7 +45,7 @@ impl Sequencer {
         timeout_at(deadline, lookup).await.unwrap_or(Err(ReadFault::Timeout))
     }
 
-    /// Waits until this node's machine has applied the entry with this index.
+    /// Waits until this node's state machine has applied the entry at `index`.
     ///
     /// # Errors
     /// [`ReadFault::Timeout`] and [`ReadFault::Stopped`].
@@ -58,7 +59,7 @@ impl Sequencer {
         }
     }
 
-    /// Returns when the status changes and names another leader.
+    /// Waits until a status update reports a leader other than `leader`.
     async fn wait_for_new_leader(&self, leader: &Leader) {
         let mut status = self.watch();
         status.mark_unchanged();

@@ -36,16 +36,16 @@ use crate::state_machine::{Raft, StateMachine};
 use crate::status::{Leader, Leadership, RaftRole, Status, StatusReader};
 use crate::transfers::{SnapshotProgress, Transfers};
 
-/// A silent leader counts as lost after this many election timeouts: long enough for an election, and for a machine
-/// that is overloaded now and then.
+/// The number of election timeouts without contact after which the leader is considered lost. This allows for an
+/// election, and for an occasionally overloaded host.
 const LEADER_LOST_AFTER_TIMEOUTS: u32 = 4;
 
 /// The dependencies of a node.
 #[derive(Debug, Clone)]
 pub struct SequencerDependencies {
-    /// Connects to the other nodes.
+    /// The transport used to call the other nodes.
     pub transport: Arc<dyn Transport>,
-    /// Runs the work of the machine and of the log.
+    /// The thread pool that runs blocking state machine and log operations.
     pub compute: Arc<dyn Compute>,
     /// Seeds this node's random choices, such as its election timeouts.
     pub entropy: Arc<dyn Entropy>,
@@ -56,7 +56,7 @@ pub struct SequencerDependencies {
 pub struct ProposeResult {
     /// The id of the entry, which is committed and applied on this node.
     pub id: EntryId,
-    /// The response of this node's machine.
+    /// The response from applying the entry to this node's state machine.
     pub response: Bytes,
 }
 
@@ -65,7 +65,7 @@ pub struct ProposeResult {
 pub struct SequencerMetrics {
     /// Bytes of entries in the log that are not purged.
     pub log_bytes: u64,
-    /// Bytes of proposals that wait to be committed. Only the leader has any.
+    /// The total size of the proposals that are waiting to be committed. It is non-zero only on the leader.
     pub proposed_bytes: u64,
     /// Time taken to make each snapshot.
     pub snapshots: Distribution,
@@ -90,7 +90,7 @@ struct SequencerInner {
     contact: Arc<FollowerContact>,
     transfers: Transfers,
     fatal: FatalFaultLatch,
-    /// Bytes of proposals that can still be accepted.
+    /// Limits the total size of pending proposals, with one permit per byte.
     proposal_permits: Semaphore,
     member_changes: Mutex<()>,
     seed: AtomicU64,
@@ -180,13 +180,14 @@ impl Sequencer {
         })))
     }
 
-    /// Waits until [`Self::status`] shows the members that are stored on disk. Right after the start it shows none, like the
-    /// status of a node that has never been a member.
+    /// Waits until [`Self::status`] reports the membership stored on disk. Immediately after startup, the status lists
+    /// no members, as if the node had never joined a cluster.
     #[compiled_once]
     pub async fn wait_for_stored_members(&self) {
         let has_voters =
             self.0.raft.with_raft_state(|state| state.membership_state.effective().voter_ids().next().is_some());
-        // both fail only if the node has stopped, which `fatal` reports
+        // Ignore errors from both waits. They fail only if the node has stopped, which is reported separately as a
+        // fatal fault.
         if has_voters.await.unwrap_or_default() {
             drop(self.watch().wait_for(|status| !status.members.voters.is_empty()).await);
         }
@@ -231,8 +232,8 @@ impl Sequencer {
         }
     }
 
-    /// Tells the leader that a follower waits to apply an entry. For a while, followers then learn of each commit at once, instead
-    /// of with the next entries.
+    /// Records on the leader that a follower is waiting to apply an entry. For a short time, the leader then sends each
+    /// new commit index immediately instead of with the next entries.
     pub fn record_waiting_follower(&self) {
         self.0.waiters.record_waiting_follower();
     }
@@ -263,17 +264,19 @@ impl Sequencer {
         }
     }
 
-    /// The present status of the node.
+    /// Returns the node's current Raft status.
     pub fn status(&self) -> Status {
         self.0.status.borrow().clone()
     }
 
-    /// Watches who leads. Unlike the status, that does not change with every entry.
+    /// Subscribes to changes of this node's role, leader and term. Unlike the full status, these do not change with
+    /// every entry.
     pub fn watch_leadership(&self) -> watch::Receiver<Leadership> {
         self.0.leadership.clone()
     }
 
-    /// Watches the target of each leadership transfer that this node starts or is told of. The leader tells every voter.
+    /// Subscribes to the target node of each leadership transfer. Every voter observes transfers, because the leader
+    /// notifies them all.
     pub fn watch_transfers(&self) -> watch::Receiver<Option<NodeId>> {
         self.0.transfer_target.subscribe()
     }
@@ -298,7 +301,7 @@ impl Sequencer {
         self.0.fatal.watch()
     }
 
-    /// Requests a snapshot of the machine. [`Status::snapshot`] shows when it is complete.
+    /// Requests a snapshot of the state machine. [`Status::snapshot`] shows when it is complete.
     ///
     /// # Errors
     /// The reason why the node has stopped.
@@ -307,8 +310,8 @@ impl Sequencer {
         self.0.raft.trigger().snapshot().await.map_err(|_stopped| self.stop_reason())
     }
 
-    /// On the leader: keeps the log after `index` for a member that is fetching a state of this many bytes by itself. The effect lasts
-    /// for 30 seconds.
+    /// Makes the leader retain the log after `index` for 30 seconds, for a member that is fetching a snapshot itself.
+    /// `bytes` is the size of that snapshot.
     pub fn retain_log_for(&self, member: NodeId, index: u64, bytes: u64) {
         drop(self.0.transfers.begin(member, index, bytes));
     }
@@ -328,8 +331,8 @@ impl Sequencer {
         }
     }
 
-    /// Runs `call` off the async runtime while no snapshot is made or installed. For callers that copy the machine's
-    /// state. Once started, `call` runs to its end, even if the caller stops waiting.
+    /// Runs `call` off the async runtime while no snapshot is being taken or installed, so that it can copy the state
+    /// machine's state. Once started, `call` runs to completion, even if the caller stops waiting.
     ///
     /// # Errors
     /// The reason why the node has stopped.
@@ -458,12 +461,14 @@ impl Service for Sequencer {
     }
 }
 
-/// Runs a future that spawns openraft's tasks. These inherit the seed for their randomness.
+/// Runs `future` with a seeded random number generator. The openraft tasks that it spawns derive their randomness from
+/// `seed`.
 fn with_rng_seed<F: Future>(seed: u64, future: F) -> impl Future<Output = F::Output> {
     DeterministicRng::<SeamsRuntime>::scope(seed, future)
 }
 
-/// Follows openraft's metrics. Raises a fatal fault if openraft ends without a shutdown.
+/// Spawns a task that publishes openraft's metrics as status and leadership updates. The task raises a fatal fault if
+/// openraft exits without a shutdown.
 fn watch_status(raft: &Raft, fatal: FatalFaultLatch) -> (watch::Receiver<Status>, watch::Receiver<Leadership>) {
     let mut metrics = raft.metrics();
     let mut reader = StatusReader::default();

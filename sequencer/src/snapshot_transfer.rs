@@ -35,12 +35,12 @@ use crate::transfer_window::{PIECES_MAX, TransferWindow};
 const UNKNOWN_TRANSFER: u16 = 16;
 /// [`CallError::Refused`] code: the receiver's disk failed.
 const STORAGE_FAILED: u16 = 17;
-/// [`CallError::Refused`] code: the receiver is fetching its state elsewhere ([`crate::offer`]). The sender must offer
-/// the same snapshot again.
+/// [`CallError::Refused`] code: the receiver is fetching a co-signed state from other members instead
+/// ([`crate::offer`]). The sender must offer the same snapshot again later.
 pub(crate) const DEFERRED: u16 = 18;
 /// [`CallError::Refused`] code: the snapshot failed verification.
 const CORRUPT: u16 = 19;
-/// Pause before a deferred snapshot is offered again.
+/// The delay before a snapshot is offered again to a receiver that deferred it.
 const DEFERRED_PAUSE: Duration = Duration::from_millis(250);
 
 // ---- sender ----
@@ -101,7 +101,8 @@ async fn send_pieces(peer: &PeerConnection, vote: Vote, source: &Arc<dyn Snapsho
                 send_pieces_from(peer, source, (file, offset), is_pipelined).await?
             }
         };
-        // a receiver that stops early runs an older release, which discards pieces that arrive out of order
+        // Send any remaining pieces one at a time. A receiver that skipped a piece runs an older release, which
+        // discards out-of-order pieces.
         is_pipelined = false;
     }
 }
@@ -159,7 +160,7 @@ async fn read_piece(
 ) -> Result<Bytes, CallError> {
     let (source, name, length) = (Arc::clone(source), name.to_owned(), peer.options.snapshot_piece_bytes);
     let read = seams::offload(peer.state_machine.compute(), move || source.read(&name, offset, length)).await;
-    // report `Unreachable`, because openraft would retry `Lost` without a pause
+    // Report a read failure as `Unreachable` so that openraft backs off. It would retry a `Lost` error immediately.
     read.map_err(|fault| CallError::Unreachable(format!("this node's snapshot cannot be read: {fault}")))
 }
 
@@ -179,12 +180,13 @@ async fn send_request(peer: &PeerConnection, request: &TransferRequest) -> Resul
 pub(crate) struct SnapshotReceiver {
     raft: Raft,
     state_machine: StateMachine,
-    /// The running transfer. Locked during each step, including the installation.
+    /// The snapshot transfer in progress, if any. The lock is held while each request is handled, including the
+    /// installation.
     incoming: Arc<Mutex<Option<IncomingTransfer>>>,
-    /// Wakes waiting pieces each time a transfer request has been handled.
+    /// Notified after each transfer request, to wake the handlers of snapshot pieces that arrived out of order.
     step_finished: Arc<Notify>,
-    /// Limits how many out-of-order pieces may wait for earlier pieces: one window for the current attempt and one for
-    /// an abandoned attempt.
+    /// Limits how many out-of-order snapshot pieces may wait for earlier pieces. The limit covers the pieces in flight
+    /// for both the current attempt and one abandoned attempt.
     early_piece_permits: Arc<Semaphore>,
     piece_timeout: Duration,
 }
@@ -234,8 +236,8 @@ impl SnapshotReceiver {
             response
         });
         let response = step.await.map_err(|error| refused(STOPPED, error))??;
-        // sync the log first: the leader counts the snapshot's entries as stored on this node, even if the snapshot was
-        // skipped because the log already has them
+        // Sync the log before reporting completion. The leader then counts the snapshot's entries as durable on this
+        // node, even if the snapshot was skipped because the log already contains them.
         if matches!(response, TransferResponse::Done { .. }) {
             self.state_machine.wait_log_synced().await.map_err(|fault| refused(STORAGE_FAILED, fault))?;
         }
@@ -274,7 +276,8 @@ impl SnapshotReceiver {
         Ok(incoming.insert(begun).position_response())
     }
 
-    /// Locks the transfer once the pieces before this position are written, or are not expected any more.
+    /// Waits until the snapshot pieces before `position` are written, and then locks the incoming transfer. Stops
+    /// waiting after a timeout, or if too many pieces are already waiting.
     async fn lock_at_position(
         &self,
         transfer_id: [u8; 32],

@@ -81,7 +81,7 @@ impl StateMachine {
         }))
     }
 
-    /// Loads the newest stored snapshot and the machine's position.
+    /// Loads the newest stored snapshot and the state machine's applied position.
     pub(crate) async fn open(&self) -> Result<(), MachineFault> {
         let newest = self.call_machine(|machine| machine.newest_snapshot()).await?;
         let applied = self.call_machine(|machine| machine.applied()).await?;
@@ -109,8 +109,8 @@ impl StateMachine {
         seams::offload(&*self.0.compute, move || call(&*machine)).await
     }
 
-    /// Waits until the log is durable up to the machine's position. A follower applies entries that a majority has synced,
-    /// possibly before it has synced them itself. A fault stops the node.
+    /// Waits until the log is durable up to the applied position. This is needed because a follower may apply committed
+    /// entries before it has synced them itself. A disk fault stops the node.
     pub(crate) async fn wait_log_synced(&self) -> Result<(), StorageFault> {
         self.0.log.wait_until_synced().await.inspect_err(|fault| self.0.fatal.raise(FatalFault::Log(fault.clone())))
     }
@@ -149,7 +149,7 @@ impl StateMachine {
         task.await.map_err(|error| error.to_string())
     }
 
-    /// Stops the node.
+    /// Stops the node with a fatal state machine fault, and returns the fault as an I/O error for openraft.
     pub(crate) fn stop(&self, fault: MachineFault) -> io::Error {
         self.0.fatal.raise(FatalFault::Machine(fault.clone()));
         io::Error::other(fault)
@@ -216,8 +216,8 @@ impl StateMachine {
             None => needed.is_none(),
         };
         if !usable {
-            // the newest snapshot may predate a restore, in which case it is missing entries that were purged from the
-            // log
+            // Take a new snapshot. The newest snapshot may predate a restore, and then does not cover all purged log
+            // entries.
             self.make_snapshot().await?;
         }
         Ok(self.newest_snapshot())
@@ -255,12 +255,12 @@ impl StateMachine {
     }
 }
 
-/// openraft's metadata of a snapshot with this position. `None` if the membership cannot be decoded.
+/// Returns openraft's metadata for a snapshot taken at `applied`, or `None` if the membership cannot be decoded.
 pub(crate) fn snapshot_meta(applied: &Applied) -> Option<SnapshotMeta> {
     Some(SnapshotMeta { last_log_id: Some(applied.last.into()), last_membership: applied.stored_membership()? })
 }
 
-/// Entries that are passed to the machine together.
+/// The committed entries that are passed to the state machine in one call.
 #[derive(Default)]
 struct ApplyBatch {
     entries: Vec<CommittedEntry>,

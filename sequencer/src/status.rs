@@ -13,14 +13,14 @@ use crate::machine::EntryId;
 /// The role of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum RaftRole {
-    /// Receives entries but does not vote.
+    /// The node receives log entries, but does not vote.
     #[default]
     Learner,
-    /// Receives entries and votes.
+    /// The node receives log entries from the leader, and votes in elections.
     Follower,
-    /// Requests votes to become the leader.
+    /// The node is requesting votes to become the leader.
     Candidate,
-    /// Sequences entries and replicates them to the other members.
+    /// The node sequences entries, and replicates them to the other members.
     Leader,
     /// The member takes no part in Raft any more.
     Stopped,
@@ -148,7 +148,7 @@ impl Members {
         self.voters.get(&id).or_else(|| self.learners.get(&id))
     }
 
-    /// The voters, then the learners.
+    /// Returns the id and address of every member, with voters before learners.
     pub fn all(&self) -> impl Iterator<Item = (NodeId, &Address)> {
         self.voters.iter().chain(&self.learners).map(|(id, address)| (*id, address))
     }

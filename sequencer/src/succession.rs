@@ -58,7 +58,7 @@ pub async fn bootstrap_after(
     let last =
         EntryId { term: restored.last.term.saturating_add(1), node: id, index: restored.last.index.saturating_add(1) };
     let log_id = LogId::from(last);
-    // the vote that the leader of that term would have stored
+    // Store a committed vote for this node, as if it had been elected leader in the new term.
     let vote = Vote { leader_id: LeaderId::new(last.term, id), committed: true };
     let batch = LogBatch::new()
         .purge_through(last.index)

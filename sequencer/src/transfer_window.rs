@@ -1,14 +1,17 @@
 //! Limits the bytes that a bulk transfer keeps in flight.
 //!
-//! The window starts at one piece and doubles with each round trip, until pieces take noticeably longer than the fastest one. They
-//! are then queueing for a link, a disk or a CPU that commits also need, and the window shrinks. It halves when a response takes a
-//! quarter of its timeout, because concurrent pieces would otherwise all time out on a slow link.
+//! The congestion window starts at one piece of data and doubles with each round trip. It shrinks once latency rises
+//! noticeably above the minimum, because pieces are then queueing for a link, disk or CPU that commits also need. It
+//! halves when a response takes a quarter of its timeout, because concurrent pieces would otherwise all time out on a
+//! slow link.
 
 use std::time::Duration;
 
-/// The maximum window size. Half of these bytes fill the HTTP/2 window while the rest are being read or written.
+/// The maximum size of a bulk transfer's congestion window, in bytes. Half of it fills the HTTP/2 flow-control window,
+/// while the other half is being read from or written to disk.
 const BYTES_MAX: usize = 64 << 20;
-/// The queueing delay that is tolerated within one region. Across sites, it is the latency of the fastest piece.
+/// The extra latency, above the link's minimum, that is tolerated before the congestion window shrinks. If the minimum
+/// latency itself is larger than this value, it is used as the tolerance instead.
 const QUEUEING_DELAY_MAX: Duration = Duration::from_millis(10);
 /// The maximum number of pieces in flight, regardless of their size.
 pub(crate) const PIECES_MAX: usize = 32;
@@ -21,7 +24,7 @@ pub struct TransferWindow {
     bytes_max: usize,
     bytes_in_flight: usize,
     pieces_in_flight: usize,
-    /// The shortest latency of a piece that was at least half full.
+    /// The baseline latency: the shortest observed for a piece of at least half of `piece_bytes`.
     latency_min: Duration,
 }
 
@@ -53,8 +56,8 @@ impl TransferWindow {
     pub fn record_response(&mut self, bytes: usize, latency: Duration) {
         (self.bytes_in_flight, self.pieces_in_flight) = (self.bytes_in_flight - bytes, self.pieces_in_flight - 1);
         if bytes >= self.piece_bytes / 2 {
-            // the only piece in flight had no queueing delay, so its latency resets the baseline in case the route has
-            // become slower
+            // Reset the baseline latency if this was the only piece in flight, and so had no queueing delay. This lets
+            // the baseline rise if the route becomes slower.
             self.latency_min = if self.bytes_max == self.piece_bytes && self.pieces_in_flight == 0 {
                 latency
             } else {

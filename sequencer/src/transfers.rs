@@ -23,18 +23,19 @@ pub(crate) struct Transfers(Arc<Mutex<BTreeMap<NodeId, Transfer>>>);
 
 #[derive(Debug)]
 struct Transfer {
-    /// Index of the last entry in the snapshot, or of the last one that the receiver has.
+    /// The index after which the log is retained for the receiver. It starts at the snapshot's last entry, and advances
+    /// as the receiver catches up.
     index: u64,
     bytes: u64,
     /// When the transfer ended, successfully or not. `None` while it is running.
     ended_at: Option<Instant>,
-    /// When the receiver last accepted a piece, or reported that it is fetching the state elsewhere.
+    /// When the receiver last accepted a snapshot piece, or reported that it is fetching the state from other members.
     last_progress_at: Option<Instant>,
-    /// Whether the receiver has all pieces.
+    /// Whether the receiver has received the whole snapshot and is installing it.
     is_installing: bool,
 }
 
-/// Whether a follower needs a snapshot from this leader.
+/// The progress of the leader's snapshot transfer to one follower.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum SnapshotProgress {
     /// No transfer is running.
@@ -62,7 +63,7 @@ impl Drop for TransferGuard {
 }
 
 impl Transfers {
-    /// Registers the transfer to node `to` of a snapshot of size `bytes` whose last entry is `index`.
+    /// Registers a snapshot transfer to node `to`. `index` is the snapshot's last entry, and `bytes` is its size.
     pub(crate) fn begin(&self, to: NodeId, index: u64, bytes: u64) -> TransferGuard {
         self.lock().insert(to, Transfer { index, bytes, ended_at: None, last_progress_at: None, is_installing: false });
         TransferGuard { transfers: self.clone(), to }
@@ -87,9 +88,9 @@ impl Transfers {
         }
     }
 
-    /// The index through which the log may be purged. Without transfers, that is `through`. `replicated` is the last
-    /// entry of each other node. `excess` is the number of bytes by which the log exceeds its limit. A transfer of a
-    /// snapshot smaller than that is ignored, because a new snapshot costs less.
+    /// `replicated` holds each other node's match index, and `excess` is the number of bytes by which the log exceeds
+    /// its limit. No entries are retained for a snapshot smaller than `excess`, because sending a new snapshot is
+    /// cheaper.
     pub(crate) fn purge_limit(&self, through: u64, replicated: &BTreeMap<NodeId, Option<u64>>, excess: u64) -> u64 {
         let mut transfers = self.lock();
         transfers.retain(|to, transfer| {

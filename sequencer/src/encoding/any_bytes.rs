@@ -3,10 +3,10 @@
 
 use super::*;
 
-/// Position of the count of written bytes in a log record.
+/// The location of the `written_bytes` counter within an encoded log record.
 const WRITTEN_BYTES_RANGE: std::ops::Range<usize> = 1..9;
 
-/// Passes the bytes to every decoder of messages between sequencers and of log records.
+/// Runs every Raft message decoder and the log record decoder on `bytes`, and checks that accepted input round-trips.
 ///
 /// # Panics
 /// A decoder accepts bytes that no encoder produces. Only for fuzzing and tests.

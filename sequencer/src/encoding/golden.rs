@@ -1,4 +1,4 @@
-//! The exact bytes on disk and on the wire. A change here requires a new version of the format.
+//! Golden tests that pin the exact bytes on disk and on the wire. Changing the bytes requires a new format version.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -168,7 +168,7 @@ fn the_encoding_of_snapshot_transfers_is_fixed() {
     );
 }
 
-/// One example of each longer encoding.
+/// Returns sample encodings of log records and of the larger message types, for mutation tests.
 fn encodings() -> Vec<Bytes> {
     let vote = Vote::new_committed(2, 1);
     let request =

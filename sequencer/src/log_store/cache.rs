@@ -1,11 +1,11 @@
-//! The end of the log in memory, without gaps.
+//! An in-memory cache of the most recent Raft log entries.
 
 use std::collections::VecDeque;
 
 use crate::config::RaftEntry;
 use crate::encoding::{self, Record};
 
-/// Entries from some index to the end of the log.
+/// A contiguous suffix of the Raft log, cached in memory.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Cache {
     first: u64,
@@ -24,19 +24,19 @@ impl Cache {
         self.first + u64::try_from(self.records.len()).expect("fewer than 2^64 entries")
     }
 
-    /// Empties the cache, for a log that ends before this index.
+    /// Empties the cache, and sets the index of the next entry to `end`.
     pub(super) fn reset(&mut self, end: u64) {
         *self = Cache { first: end, ..Cache::default() };
     }
 
-    /// Adds the entry that follows the last one.
+    /// Appends a record, whose index must directly follow the last cached entry.
     pub(super) fn push(&mut self, record: Record) {
         assert_eq!(record.entry.log_id.index, self.end(), "the log is contiguous");
         self.bytes += encoding::entry_bytes(&record.entry);
         self.records.push_back(record);
     }
 
-    /// Removes this index and everything after it.
+    /// Removes the cached entry at `index` and all later entries.
     pub(super) fn truncate_from(&mut self, index: u64) {
         if index <= self.first {
             self.reset(index);
@@ -49,7 +49,7 @@ impl Cache {
         }
     }
 
-    /// Removes everything before this index.
+    /// Removes all cached entries before `index`.
     pub(super) fn drop_before(&mut self, index: u64) {
         if index >= self.end() {
             self.reset(index);
@@ -60,7 +60,8 @@ impl Cache {
         }
     }
 
-    /// Removes the oldest entries before this index until the rest takes at most `bytes_max`.
+    /// Evicts the oldest entries until the cache fits in `bytes_max`. Only entries with an index below `before` are
+    /// evicted.
     pub(super) fn shrink(&mut self, bytes_max: usize, before: u64) {
         while self.bytes > bytes_max && self.first < before.min(self.end()) {
             self.drop_first();

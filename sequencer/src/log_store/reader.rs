@@ -15,13 +15,14 @@ use super::LogStoreInner;
 use crate::config::{Payload, RaftEntry, TypeConfig, Vote};
 use crate::encoding;
 
-/// Attempts to read while the log is truncated or purged. These are rare, so one retry would suffice.
+/// The maximum number of attempts at a read that races with a truncation or purge. Such races are rare, so the limit is
+/// generous.
 const READ_ATTEMPTS_MAX: u32 = 8;
-/// openraft holds about 2,000 committed entries in memory ahead of the state machine, whatever their size. Larger payloads than this
-/// are left out of them, and read again when they are applied.
+/// The maximum size of a payload that is prefetched for the state machine. Larger payloads are read again when they are
+/// applied, because openraft prefetches about 2,000 committed entries regardless of their size.
 const PREFETCHED_PAYLOAD_BYTES_MAX: usize = 16 * 1024;
 
-/// Reads the log while it is written, truncated and purged.
+/// A reader of the Raft log that tolerates concurrent appends, truncations and purges.
 #[derive(Clone)]
 pub(crate) struct LogStoreReader {
     pub(super) shared: Arc<LogStoreInner>,
@@ -64,7 +65,7 @@ impl LogStoreInner {
             let read = seams::offload(&*self.compute, move || shared.read_disk(begin, end, bytes_max)).await;
             match read {
                 Ok(entries) if entries.first().is_some_and(|entry| entry.log_id.index == begin) => return Ok(entries),
-                // the log was truncated or purged during the read, so the entries may be missing legitimately
+                // Retry, because a concurrent truncation or purge may have removed the entries.
                 _ if self.state().removal_count != removal_count => {}
                 Ok(_) => {
                     return Err(io::Error::other(format!("the log is missing entry {begin}, which it should hold")));
@@ -75,7 +76,7 @@ impl LogStoreInner {
         Err(io::Error::other("the log is being truncated faster than it can be read"))
     }
 
-    /// Completes an entry from `entries_stream`, whose payload may have been left out.
+    /// Reloads an entry's payload from the log if `entries_stream` omitted it because of its size.
     pub(crate) async fn with_payload(self: &Arc<Self>, entry: RaftEntry) -> io::Result<RaftEntry> {
         if !matches!(&entry.payload, EntryPayload::Normal(Payload(bytes)) if bytes.is_empty()) {
             return Ok(entry);
@@ -99,7 +100,7 @@ impl LogStoreInner {
         Ok(entries)
     }
 
-    /// Total bytes ever written to the log, up to and including this entry. Blocks.
+    /// Returns the total bytes ever written to the log, up to and including entry `index`. May block on disk I/O.
     fn written_through(&self, index: u64) -> Result<Option<u64>, StorageFault> {
         if let Some(record) = self.state().cache.get(index) {
             return Ok(Some(record.written_bytes));
@@ -108,13 +109,15 @@ impl LogStoreInner {
         Ok(found.and_then(|(_, bytes)| encoding::decode_record(bytes).ok()).map(|record| record.written_bytes))
     }
 
-    /// The index through which the log can be purged while keeping at least `bytes_keep`. Blocks.
+    /// Returns the highest index through which the log can be purged while retaining at least `bytes_keep` bytes. May
+    /// block on disk I/O.
     pub(crate) fn purge_position(&self, bytes_keep: u64) -> Result<Option<u64>, StorageFault> {
         let (begin, end, written) = {
             let state = self.state();
             (state.begin(), state.end(), state.written_bytes)
         };
-        // the first entry to keep is in `begin..=end`, and `written_through` grows with the index
+        // Binary-search `begin..=end` for the first entry to retain. This works because `written_through` increases
+        // with the index.
         let (mut low, mut high) = (begin, end);
         while low < high {
             let middle = low + (high - low) / 2;
@@ -164,7 +167,8 @@ impl RaftLogReader<TypeConfig> for LogStoreReader {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let (begin, end) = bounds(&range);
-        // only this call is defined to return whatever part of a range the log has
+        // Skip purged entries. Unlike the other read methods, this method must return the available part of the range
+        // instead of failing.
         let mut begin = begin.max(self.shared.state().begin());
         let mut entries: Vec<RaftEntry> = Vec::new();
         loop {

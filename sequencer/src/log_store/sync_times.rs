@@ -1,4 +1,4 @@
-//! The time that recent writes to the log took to become durable.
+//! Measures how long recent log writes took to become durable.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -22,10 +22,11 @@ pub(super) struct SyncTimes {
 impl SyncTimes {
     /// Records a write that has just become durable.
     pub(super) fn record(&mut self, queued_at: Instant) {
-        // the wait for the previous sync does not count
+        // Exclude the time that the write spent waiting for the previous sync.
         let began = self.last_durable.replace(Instant::now()).map_or(queued_at, |previous| previous.max(queued_at));
         self.longest = self.longest.max(began.elapsed());
-        // an earlier write may have shared the sync of the previous sample
+        // Add a sample only if the write was queued after the previous sample ended. Otherwise both writes may have
+        // shared one sync, which would be counted twice.
         if self.samples.front().is_none_or(|(ended, _)| queued_at >= *ended) {
             self.samples.truncate(SAMPLES - 1);
             self.samples.push_front((Instant::now(), std::mem::take(&mut self.longest)));
@@ -47,7 +48,7 @@ mod tests {
         let (mut times, sync) = (SyncTimes::default(), Duration::from_millis(200));
         let mut queued_at = Instant::now();
         for _ in 0..10 {
-            // two writes arrive during each sync, and share the next one
+            // Simulate two writes that arrive during each sync and share the next sync.
             let syncing = std::mem::replace(&mut queued_at, Instant::now() + sync / 4);
             tokio::time::advance(sync).await;
             times.record(syncing);

@@ -19,7 +19,7 @@ use crate::fault::{FatalFault, FatalFaultLatch};
 /// A write that is not known to be durable yet.
 pub(super) struct PendingWrite {
     durable: BoxFuture<'static, Result<(), StorageFault>>,
-    /// Once the write is durable, so is every entry before this index.
+    /// For an append, the index after its last entry. All earlier entries are durable once this write is.
     entries_end: Option<u64>,
     callback: WriteCallback,
     queued_at: Instant,
@@ -32,8 +32,8 @@ enum WriteCallback {
     Ignore,
 }
 
-/// Waits for the writes in order and reports them. It ends after the first fault; dropping the queue then tells all
-/// remaining callers that the log has stopped.
+/// Waits for each queued write to become durable, in order, and invokes its callback. Returns after the first fault,
+/// which drops the queue and so fails all remaining writes.
 pub(super) async fn report_durable_writes(
     shared: Arc<LogStoreInner>,
     mut queue: mpsc::Receiver<PendingWrite>,
@@ -59,7 +59,7 @@ pub(super) async fn report_durable_writes(
         }
         match pending.callback {
             WriteCallback::Raft(flushed) => flushed.io_completed(Ok(())),
-            // if the receiver is gone, openraft is shutting down
+            // Ignore a send error, which only means that openraft is shutting down.
             WriteCallback::Caller(caller) => drop(caller.send(())),
             WriteCallback::Ignore => {}
         }
@@ -127,8 +127,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(())
     }
 
-    /// Records the committed position in memory. The position is written with the next entries, after the entries that
-    /// it covers. Losing it only delays applying after a restart.
+    /// Records the commit index in memory. It is written to disk with the next append, and so after the entries that it
+    /// covers. Losing it in a crash only delays applying entries after the restart.
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let mut state = self.shared.state();
         state.committed = committed;
@@ -166,8 +166,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.queue(batch, Some(end), WriteCallback::Raft(callback)).await
     }
 
-    /// Truncates the log and waits for the sync. A snapshot installed next contradicts the truncated entries, so it
-    /// must not become durable before their removal.
+    /// Truncates the log and waits for the sync. The truncation must be durable before a snapshot that conflicts with
+    /// the removed entries is installed.
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
         let from = index_after(last_log_id);
         {
@@ -209,7 +209,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             state.purged = Some(log_id);
             let begin = index_after(Some(log_id));
             if state.end() <= begin {
-                // compared by index, not by term, because other entries at these positions were never committed
+                // The purge empties the log, so `log_id` becomes its last id. Terms are not compared, because any
+                // conflicting entries were never committed.
                 state.last = Some(log_id);
             }
             state.durable_end = state.durable_end.max(begin);

@@ -1,4 +1,4 @@
-//! The client side: calls to one other node.
+//! The client side of the Raft network, which sends RPCs to one peer.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -30,7 +30,8 @@ use crate::snapshot_transfer;
 use crate::state_machine::{RaftSnapshot, SnapshotData, StateMachine};
 use crate::transfers::Transfers;
 
-/// The time without a response after which a member is logged as not responding. Until then it counts as busy.
+/// How long calls to a member must keep failing before a warning is logged. Shorter failures may only mean that the
+/// member is busy.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(1);
 
 /// Tracks whether a member responds, so that its failure and its recovery are each logged once.
@@ -41,7 +42,8 @@ pub(crate) struct Reachability {
 }
 
 impl Reachability {
-    /// Records whether the member responded to a message. `to` names the kind of message.
+    /// Records whether the member responded to a message. `to` is the kind of message, such as "heartbeats", for
+    /// logging.
     pub(super) fn record<T>(&mut self, node: NodeId, to: &str, response: &Result<T, RPCError<TypeConfig>>) {
         match response {
             Ok(_) => {
@@ -60,8 +62,8 @@ impl Reachability {
     }
 }
 
-/// An adaptive timeout for appends without progress. A follower's disk reports no progress, so the timeout follows the
-/// observed response times.
+/// An adaptive timeout for a replication stream that makes no progress. It follows the observed response times, because
+/// a follower cannot report progress while it waits for its disk.
 #[derive(Debug)]
 pub(crate) struct AppendTimeout {
     shortest: Duration,
@@ -75,9 +77,10 @@ impl AppendTimeout {
         Self { shortest, current: shortest }
     }
 
-    /// Records a wait that has ended, with a response or with a timeout.
+    /// Adapts the timeout to the time spent waiting for an append to be acknowledged or to time out.
     pub(super) fn record(&mut self, waited: Duration) {
-        // one sync acknowledges many messages at once, so a quick response shortens the timeout only a little
+        // Shrink the timeout only slightly after a quick response, because one slow sync acknowledges many messages at
+        // once.
         self.current = (waited * 2).max(self.current * 15 / 16).clamp(self.shortest, self.shortest * Self::GROWTH_MAX);
     }
 }
@@ -95,7 +98,7 @@ pub(crate) struct PeerConnection {
     pub(crate) pipelined: bool,
     /// Tracks whether the node responds.
     pub(crate) reachability: Reachability,
-    /// How many log probes were sent as single calls.
+    /// The number of unary append calls sent to find where the follower's log matches the leader's.
     pub(super) probes: u32,
     pub(super) contact: Arc<FollowerContact>,
     pub(super) election_backoff: Arc<ElectionBackoff>,
@@ -107,8 +110,8 @@ impl PeerConnection {
         self.transport.call_node(self.id, &self.address, method, body, timeout).await
     }
 
-    /// Sends an append as a single call. If `wait_max` is set, the call times out after that long, and a later response
-    /// only counts as contact.
+    /// Sends an append as a unary call, and waits for at most `wait_max` if it is set. A response that arrives after
+    /// that limit only updates the follower's last response time and latency.
     pub(super) async fn append(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
@@ -132,7 +135,7 @@ impl PeerConnection {
             .map_err(|error| decode_error(&error))
     }
 
-    /// The timeout of a call that may have to wait while its receiver stores a vote.
+    /// Returns the timeout for a call whose receiver may be busy syncing a vote to disk.
     fn election_call_timeout(&self) -> Duration {
         self.options.append_timeout.max(self.options.election_timeout_max) + self.election_backoff.backoff()
     }
@@ -154,13 +157,14 @@ impl PeerConnection {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let is_transfer = request.leadership_transfer_from.is_some();
         let body = encoding::encode(&Ballot { is_pre_vote, is_transfer, request });
-        // openraft counts a late vote as long as its election is still running
+        // Use a long timeout, because openraft still counts a late vote while the election is running.
         let time_limit = if is_injected(InjectedBug::ElectionsWithoutBackoff) {
             self.options.vote_time()
         } else if is_pre_vote {
             self.election_call_timeout()
         } else {
-            // the voter syncs first, and its disk may be much slower than this one
+            // Allow extra time, because the voter syncs its vote before responding, and its disk may be much slower
+            // than this node's.
             self.election_call_timeout() * 8
         };
         self.call_and_decode(Method::RaftVote, body, time_limit).await
@@ -175,8 +179,8 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
-        // openraft has one heartbeat in flight. A lost one must not delay the next for long, but only a response that is awaited
-        // renews the leader's lease.
+        // Adapt the timeout to the follower's latest latency. It must be short, because openraft sends one heartbeat at
+        // a time, but long enough for the response, which renews the leader's lease.
         let latency = self
             .contact
             .response(self.id)
@@ -223,7 +227,8 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let requested = Instant::now();
         let mut response = self.request_vote(true, request).await?;
-        // a voter that needs longer than the lease could not confirm this node as the leader
+        // Ignore a pre-vote that was granted during the election backoff, or that took longer than the leader lease. A
+        // voter with that latency could not confirm this node's leadership in time.
         response.vote_granted = response.vote_granted
             && requested.elapsed() < self.options.election_timeout_max / 2
             && self.election_backoff.accepts_grant(requested);
@@ -237,7 +242,8 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        // cancelling loses nothing: the receiver keeps what it has, and a later transfer resumes from there
+        // Cancelling the transfer is safe: the receiver retains the data received so far, and a later transfer resumes
+        // from there.
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
             sent = snapshot_transfer::send(self, vote, snapshot) => sent,

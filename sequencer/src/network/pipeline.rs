@@ -4,10 +4,12 @@
 //! progress for too long, and openraft then opens a new stream from the last response. While the follower is still
 //! receiving, the transport delivers empty messages, which count as progress.
 //!
-//! A *commit notice* is a message without entries. Unless a follower is waiting for it, a notice is delayed briefly,
-//! because the next entries also carry the commit index. That halves the messages under steady load. Closely spaced
-//! entries advance the commit index only occasionally, so that the follower applies several entries at once, which is
-//! much cheaper than applying them one at a time.
+//! A *commit notice* is an append without entries, which only advances the commit index. Unless a follower is waiting
+//! for it, the notice is delayed briefly, because the next entries also carry the commit index. That halves the
+//! messages under steady load.
+//!
+//! When entries are sent in quick succession, only some messages carry a new commit index. The follower then applies
+//! several entries at once, which is much cheaper than applying them one at a time.
 
 use std::time::Duration;
 
@@ -25,9 +27,11 @@ use super::{PeerConnection, decode_error, probe, rpc_error};
 use crate::config::{LogId, TypeConfig, Vote};
 use crate::encoding;
 
-/// Most messages in flight: the bundles and commit notices of several gateways during a long round trip. The transport limits the bytes.
+/// The maximum number of unacknowledged append messages per follower. It covers the traffic of several gateways during
+/// a long round trip. The transport limits the bytes in flight.
 const IN_FLIGHT_MESSAGES_MAX: usize = 256;
-/// How long a commit notice is delayed: enough for a client on the local network to get its response and submit again.
+/// How long the leader delays an append that would only advance the commit index. A client on the local network can
+/// submit again within this time, and the new entries then carry the index without an extra message.
 const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(5);
 
 type AppendRequest = AppendEntriesRequest<TypeConfig>;
@@ -40,17 +44,17 @@ struct AppendPipeline<'a, S> {
     first_request: Option<AppendRequest>,
     /// The channel to the follower, or `None` once all requests have been sent.
     outgoing: Option<mpsc::Sender<Bytes>>,
-    /// A reserved slot in the channel, so that no request is taken that cannot be sent.
+    /// A reserved slot in the outgoing channel. A request is taken from openraft only once there is room to send it.
     permit: Option<mpsc::OwnedPermit<Bytes>>,
     incoming: mpsc::Receiver<Result<Bytes, CallError>>,
     in_flight: usize,
-    /// A commit notice that is held back. `permit` is reserved for it.
+    /// A delayed append that has no entries and only advances the commit index. `permit` is reserved for it.
     delayed_notice: Option<AppendRequest>,
-    /// The commit that the last message carried.
+    /// The leader's commit index as sent in the last message.
     commit_sent: Option<LogId>,
     /// When the last entries were sent.
     entries_sent_at: Instant,
-    /// The time since which a commit notice or a newer commit index has been delayed.
+    /// The time since which a newer commit index has been withheld from the follower.
     held_since: Option<Instant>,
     /// When the oldest in-flight message was sent, or the stream last made progress.
     waiting_since: Instant,
@@ -96,7 +100,8 @@ where
         held_since: None,
         waiting_since: Instant::now(),
     };
-    // a member to which no stream can be opened also misses heartbeats, and is logged for that reason
+    // Track reachability only once the stream is open. A member that cannot be connected to is already logged for
+    // missing heartbeats.
     Ok(stream::unfold(Some(pipeline), |pipeline| async move {
         let mut pipeline = pipeline?;
         let response = pipeline.next().await?;
@@ -119,7 +124,9 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<'_, S> {
             if matches!(event, PipelineEvent::Response(Some(Ok(_)))) {
                 self.peer.contact.record_progress(self.peer.id);
             }
-            // a quiet period may be short, so it does not discard the data that is in flight
+            // While the leader pauses to allow an election, fail the stream only if there is a new request to send. The
+            // pause may be short, and failing would discard the data in flight. A leader that has resigned fails the
+            // stream at once.
             let needs_permit =
                 matches!(event, PipelineEvent::Request(Some(_))) || self.peer.contact.has_resigned(self.vote);
             if needs_permit && let Err(error) = self.peer.contact.check_may_send(self.vote) {
@@ -155,8 +162,8 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<'_, S> {
         }
     }
 
-    /// Waits for the next event. Cancelling the other branches loses nothing: a message stays in its channel, a
-    /// request in its stream.
+    /// Waits for the next pipeline event. Every branch is cancel-safe: unread responses stay in their channel, and
+    /// unread requests in their stream.
     async fn next_event(&mut self) -> PipelineEvent {
         let deadline = self.waiting_since + self.peer.append_timeout.current;
         let may_send = self.in_flight < IN_FLIGHT_MESSAGES_MAX;
@@ -180,14 +187,16 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<'_, S> {
         }
     }
 
-    /// Sends entries, possibly with an older commit index, which is always safe. The newer index is withheld only from
-    /// uncommitted entries, whose own commit notice will follow.
+    /// Sends entries, but may withhold the newest commit index so that the follower applies entries in larger groups.
+    /// An older commit index is always safe. The index is withheld only if these entries are uncommitted, because their
+    /// commit will then trigger another message.
     fn send_entries(&mut self, mut request: AppendRequest) {
         let last = request.entries.last().map(|entry| entry.log_id.index);
         let is_new = request.leader_commit > self.commit_sent;
         let since = self.held_since.unwrap_or_else(Instant::now);
         let gap = std::mem::replace(&mut self.entries_sent_at, Instant::now()).elapsed();
-        // at this pace, or at half of it, further entries carry the commit before a notice is due
+        // Treat the load as steady if, even at half the current rate, the next entries would deliver the commit index
+        // within `COMMIT_NOTICE_DELAY`.
         let is_steady = since.elapsed() + 2 * gap < COMMIT_NOTICE_DELAY;
         let is_held = is_new
             && request.leader_commit.map(|commit| commit.index) < last
@@ -223,7 +232,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<'_, S> {
     }
 }
 
-/// Returns the request that was taken before the connection was opened, then the others.
+/// Returns the next append request, starting with `first`, which was read before the connection was opened.
 async fn next<S: Stream<Item = AppendRequest> + Unpin>(
     first: &mut Option<AppendRequest>,
     requests: &mut S,

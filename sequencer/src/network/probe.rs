@@ -1,4 +1,4 @@
-//! A new leader's probes for the end of a follower's log.
+//! Sends the probes with which a new leader finds where a follower's log matches its own.
 //!
 //! openraft ends a stream after each probe, so the first probes are single calls, which saves a round trip each.
 //!
@@ -13,10 +13,12 @@ use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, ConflictHi
 use super::PeerConnection;
 use crate::config::TypeConfig;
 
-/// After this many calls, entries use a stream, because the follower is far behind.
+/// The maximum number of log probes sent as unary calls. A follower that needs more is far behind, so later appends use
+/// a stream.
 const PROBE_CALLS_MAX: u32 = 8;
 
-/// Sends the first request of a stream as a single call, if it is a probe.
+/// Sends `request` as a unary call if it probes for the end of the follower's log. Returns `None` if the request should
+/// be streamed instead.
 pub(super) async fn send(
     peer: &mut PeerConnection,
     request: &AppendEntriesRequest<TypeConfig>,
@@ -26,13 +28,15 @@ pub(super) async fn send(
         return Ok(None);
     }
     let result = peer.append(request, None).await;
-    // a follower that is too slow for calls gets a stream, whose timeout adapts
+    // Count timed-out probes too, so that a slow follower is eventually switched to a stream, whose timeout adapts.
     peer.probes += u32::from(!matches!(result, Err(RPCError::Unreachable(_))));
     let mut result = result?;
     if let Err(AppendError::Conflict { log_id, hint }) = &mut result
         && !is_injected(InjectedBug::WholeLogBisected)
     {
-        // not `request.leader_commit`, which openraft updates only when this node commits as the leader
+        // Tell openraft to probe next at this node's last committed entry, which most followers have.
+        // `request.leader_commit` cannot be used, because openraft updates it only after this node commits as the
+        // leader.
         let committed = peer.state_machine.committed().filter(|committed| committed.index < log_id.index);
         *hint = committed.map(|committed| ConflictHint::new(vec![committed]));
     }

@@ -1,4 +1,4 @@
-//! The server side: passes messages of other nodes to openraft.
+//! The server side of the Raft network, which passes other nodes' messages to openraft.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::encoding::{self, AppendResponse, Ballot, EncodedForm, Malformed};
 use crate::sequencer::Sequencer;
 use crate::state_machine::Raft;
 
-/// [`CallError::Refused`] codes of this crate.
+/// [`CallError::Refused`] code: the sequencer does not serve the requested method.
 pub(crate) const NOT_SERVED: u16 = 1;
 pub(crate) const UNREADABLE: u16 = 2;
 pub(crate) const STOPPED: u16 = 3;
@@ -44,14 +44,16 @@ pub(crate) async fn append(raft: &Raft, body: Bytes) -> Result<Bytes, CallError>
 
 pub(crate) async fn vote(raft: &Raft, election_backoff: &ElectionBackoff, body: Bytes) -> Result<Bytes, CallError> {
     let Ballot { is_pre_vote, is_transfer, mut request } = decode_request(&body)?;
-    // a successor campaigns in the term after that of the leader that chose it
+    // Accept a leadership transfer only for the term directly after the current leader's, because the message does not
+    // say which leader started the transfer.
     let current = raft.metrics().borrow_watched().vote;
     if is_transfer && current.leader_id.term.checked_add(1) == Some(request.vote.leader_id.term) {
         request.leadership_transfer_from = Some(current);
     }
     let response = if is_pre_vote { raft.pre_vote(request).await } else { raft.vote(request).await };
     let mut response = response.map_err(stopped)?;
-    // the candidate's heartbeats may be queued behind the entry that this node is receiving
+    // Deny pre-votes while a large entry is arriving, because that entry may be delaying the leader's heartbeats to the
+    // candidate.
     response.vote_granted &= !(is_pre_vote && election_backoff.is_receiving());
     Ok(encoding::encode(&response))
 }
@@ -69,7 +71,7 @@ pub(crate) async fn stream(raft: Raft, election_backoff: Arc<ElectionBackoff>, d
     let requests =
         futures::stream::unfold((incoming, election_backoff), |(mut incoming, election_backoff)| async move {
             let mut message = incoming.recv().await?;
-            // the transport delivers empty messages while a large one is arriving
+            // Record empty messages as progress. The transport delivers them while a large message is still arriving.
             while message.as_ref().is_ok_and(Bytes::is_empty) {
                 election_backoff.record_arrival();
                 message = incoming.recv().await?;

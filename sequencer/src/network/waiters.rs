@@ -1,11 +1,12 @@
-//! The followers that wait for the leader's messages. While there are any, pipelines delay no commit notice.
+//! Tracks whether any follower has recently waited for a commit. If so, the leader sends each new commit index without
+//! delay.
 
 use std::time::Duration;
 
 use seams::sync::Mutex;
 use tokio::time::Instant;
 
-/// A follower that has waited for a commit is expected to do so again for this long.
+/// How long the leader keeps sending commit indexes without delay after a follower has waited for a commit.
 const FOLLOWER_WAIT_WINDOW: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]

@@ -195,7 +195,7 @@ fn a_node_whose_log_cannot_sync_stops_and_reports_the_fault() {
         eventually("the node to stop", || cluster.status(leader).role == RaftRole::Stopped).await;
         let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
         cluster.leader_among(&others).await;
-        // a new leader accepts proposals only after a majority has responded to it
+        // Write with retries, because a new leader accepts proposals only after a majority has responded to it.
         cluster.write("c").await;
     });
 }
@@ -261,8 +261,9 @@ fn responses_that_predate_a_read_do_not_confirm_leadership() {
             sleep(Duration::from_millis(100)).await;
             let old_leader = cluster.leader().await;
             let others: Vec<u64> = (1..=3).filter(|id| *id != old_leader).collect();
-            // the first delayed response commits the entry and triggers a commit notice; the second could then be
-            // mistaken for the response to that notice
+            // Delay both followers' responses until the leader is deposed. The first response commits the entry, so the
+            // leader sends a commit notice. The leader must not mistake the second response for an acknowledgement of
+            // that notice.
             cluster.network.delay(address(others[0]), Duration::from_millis(1_500));
             cluster.network.delay(address(others[1]), Duration::from_millis(1_510));
             let deposed = async {
@@ -295,7 +296,8 @@ fn commit_notices_piggyback_on_the_next_entries_unless_a_follower_waits() {
                 sleep(Duration::from_millis(2)).await;
             }
             sleep(Duration::from_millis(100)).await;
-            // each exchange is counted four times: two followers, in both directions
+            // Divide by four to count replication rounds. Each round has a request and a response for each of the two
+            // followers.
             (cluster.network.stream_message_count() - before) / 4
         };
         assert_eq!(messages().await, 21);

@@ -1,4 +1,4 @@
-//! Adding and removing nodes, and transferring leadership.
+//! Tests membership changes, leadership transfers, snapshots and log compaction.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -221,8 +221,8 @@ fn a_node_that_gets_a_snapshot_under_load_needs_no_second_one() {
             let leader = write_until_purged(&cluster).await;
             cluster.start(4).await;
             cluster.node(leader).add_learner(4, address(4)).await.unwrap();
-            // the new entries exceed the log's retention limit, both during the transfer and while the learner catches
-            // up
+            // Keep writing during the snapshot transfer and while the learner catches up, so that the new entries
+            // exceed the log's retention limit.
             let mut written = 500;
             while cluster.status(4).applied.map(|id| id.index) < cluster.status(leader).purged {
                 assert!(written < 10_000, "the learner never catches up with what is written");
@@ -242,7 +242,8 @@ fn a_node_that_gets_a_snapshot_under_load_needs_no_second_one() {
     }
 }
 
-/// Up to release 0.3.0, a promotion took two log entries. The first one holds both sets of voters.
+/// Checks that a cluster can leave a joint configuration (both the old and the new voters). Releases up to 0.3.0 wrote
+/// one as the first of a promotion's two log entries.
 #[test]
 fn a_promotion_that_an_earlier_release_left_half_done_can_be_completed() {
     for leader in [1, 4] {
@@ -391,11 +392,13 @@ fn a_deposed_leader_does_not_report_a_membership_change_as_done() {
             cluster.isolate(old_leader);
             let new_leader = cluster.leader_among(&others).await;
             cluster.start(4).await;
-            // a new leader accepts no membership change before a majority has responded to it
+            // Retry adding the learner, because a new leader refuses membership changes until a majority has responded
+            // to it.
             while cluster.node(new_leader).add_learner(4, address(4)).await.is_err() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
-            // in the deposed leader's outdated view, all of these changes are already complete
+            // Ask the deposed leader for changes that already appear complete in its outdated membership. It must not
+            // report success.
             let node = cluster.node(old_leader).clone();
             let results = [
                 node.add_learner(others[0], address(others[0])).await,
@@ -413,8 +416,8 @@ fn a_deposed_leader_does_not_report_a_membership_change_as_done() {
     }
 }
 
-/// Whether two parts of a cluster both commit entries during a membership change. The leader and a learner are cut
-/// off from the others; then the leader gives the learner a vote, and restarts.
+/// Returns whether both sides of a network partition commit entries during a membership change. The leader and a
+/// learner are partitioned from the other voters, and then the leader promotes the learner and restarts.
 fn both_halves_commit(seed: u64) -> bool {
     simulate(seed, async {
         let mut cluster = ToyCluster::new(seed, 3).await;
@@ -448,7 +451,7 @@ fn both_halves_commit(seed: u64) -> bool {
     })
 }
 
-/// Number of seeds that are tried.
+/// The number of random seeds with which the split-brain scenario is run.
 const SPLIT_BRAIN_SEEDS: u64 = 10;
 
 #[test]

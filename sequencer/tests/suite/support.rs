@@ -150,7 +150,7 @@ impl ToyCluster {
         self.node(id).status()
     }
 
-    /// Waits until exactly one node leads in the highest term and a majority agrees. Returns its id.
+    /// Waits until all running nodes agree on a single leader, and returns the leader's id.
     pub async fn leader(&self) -> NodeId {
         self.leader_among(&self.nodes.keys().copied().collect::<Vec<_>>()).await
     }
@@ -169,7 +169,7 @@ impl ToyCluster {
         found.unwrap()
     }
 
-    /// Proposes an entry on all nodes in turn until one of them, the leader, has applied it.
+    /// Proposes `entry` to each node in turn, retrying until the leader commits and applies it.
     pub async fn write(&self, entry: &str) -> ProposeResult {
         for _ in 0..200 {
             for node in self.nodes.values() {

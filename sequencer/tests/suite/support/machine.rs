@@ -13,7 +13,7 @@ use storage::{FileEntry, Manifest, SnapshotSink, SnapshotSource, StorageFault};
 
 use super::threads::pause;
 
-/// The applied entries of a machine.
+/// The state of the test state machine: the entries that it has applied, and its position in the Raft log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ToyContent {
     pub applied: Option<Applied>,
@@ -40,9 +40,9 @@ pub struct ToyMachine {
 pub enum FailingOperation {
     #[default]
     Nothing,
-    /// Starting to receive a snapshot.
+    /// The disk fails when the state machine starts to receive a snapshot.
     BeginRestore,
-    /// Writing a piece of a received snapshot.
+    /// The disk fails when the state machine writes a piece of a received snapshot.
     WritePiece,
 }
 
@@ -85,7 +85,7 @@ impl ToyMachine {
         *self.snapshot_count.lock()
     }
 
-    /// Number of snapshots of other nodes installed since the last restart.
+    /// Returns how many snapshots this node has received and installed since its last restart.
     pub fn restore_count(&self) -> u64 {
         *self.restore_count.lock()
     }

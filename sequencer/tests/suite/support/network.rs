@@ -51,7 +51,7 @@ impl ToyNetwork {
         self.state.lock().delays.insert(from, by);
     }
 
-    /// Number of messages in all streams.
+    /// Returns the total number of messages that the network has carried on streams.
     pub fn stream_message_count(&self) -> u64 {
         self.state.lock().stream_message_count
     }
@@ -60,7 +60,7 @@ impl ToyNetwork {
         self.state.lock().cut_links.clear();
     }
 
-    /// Number of calls of a method.
+    /// Returns how many calls of `method` have been made over the network.
     pub fn call_count(&self, method: Method) -> u64 {
         self.state.lock().calls.get(&method).copied().unwrap_or(0)
     }
@@ -83,7 +83,7 @@ pub struct ToyTransport {
 }
 
 impl ToyTransport {
-    /// Delivers one message. Never returns if the link is cut.
+    /// Waits for the one-way network latency from `from` to `to`. Never returns if the link is cut.
     async fn traverse_link(&self, from: &Address, to: &Address) {
         sleep(LATENCY).await;
         if !self.network.connected(from, to) {

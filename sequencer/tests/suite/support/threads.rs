@@ -23,12 +23,12 @@ thread_local! {
 pub fn pause(duration: Duration) {
     let (resume, resumed) = channel();
     PAUSES.with_borrow(|pauses| pauses.as_ref().unwrap().send(Pause { duration, resume })).unwrap();
-    // an error means that the test has ended
+    // Block until the pause is over. A receive error is ignored, because it only means that the test has finished.
     let _resumed = resumed.recv();
 }
 
-/// Runs each job in its own thread. The caller waits until the job ends, as with [`Inline`], or pauses. So only one
-/// thread runs at a time, and the order of events is reproducible.
+/// A compute pool that runs each job on its own thread. Like [`Inline`], it blocks the caller, but only until the job
+/// finishes or pauses. Only one thread runs at a time, so the order of events is reproducible.
 #[derive(Debug)]
 pub struct ThreadPerJob;
 
