@@ -26,7 +26,7 @@ pub struct AnnounceStatus {
     responses: Arc<Mutex<BTreeMap<Address, AnnounceResult>>>,
 }
 
-/// Success if the node uses the validator, otherwise the reason why not.
+/// The result of an announcement: `Ok` if the node uses the validator, and otherwise the reason why it does not.
 type AnnounceResult = Result<(), String>;
 
 impl AnnounceStatus {
@@ -71,7 +71,7 @@ pub struct Announcer {
     pub nodes: Vec<Address>,
     /// The transport used to call the nodes.
     pub transport: Arc<dyn Transport>,
-    /// Provides the time by which announcements are ordered.
+    /// The clock that timestamps announcements, so that nodes can ignore outdated ones.
     pub clock: Arc<dyn Clock>,
     /// Records the nodes' responses.
     pub announce_status: AnnounceStatus,

@@ -16,17 +16,17 @@ use ledger::transaction::ReceivedTransaction;
 use ledger::{Limits, Rejection};
 use seams::Compute;
 
-/// The minimum number of transactions that justifies an additional parallel slice. Above about a hundred signatures, a
-/// batch is verified by Pippenger's method. Per signature, a batch of 64 takes 25% longer than a batch of 128, and a
-/// batch of 1,024 takes 10% less.
+/// The minimum number of transactions in each parallel validation job. Batch signature verification uses Pippenger's
+/// method above about a hundred signatures. Compared with a batch of 128, each signature takes 25% longer in a batch of
+/// 64, and 10% less in a batch of 1,024.
 const SLICE_TRANSACTIONS_MIN: usize = 128;
 
-/// The maximum number of slices per bundle. This keeps 16 cores busy, and leaves the slices of a full bundle (4,096
-/// transactions) large enough for efficient batch verification.
+/// The maximum number of parallel validation jobs per bundle. This keeps 16 cores busy, and still gives each job of a
+/// full bundle (4,096 transactions) enough signatures for efficient batch verification.
 const SLICES_MAX: usize = 16;
 
-/// A bundle up to this size is checked by the thread that received it: a few signatures cost no more than two wake-ups.
-/// That thread belongs to the runtime, so it must not wait for a parallel loop, however many members the bundle has.
+/// The maximum size of a bundle that is validated inline, because verifying a few signatures costs no more than
+/// switching threads. Inline validation runs on the async runtime, so it must never wait for parallel jobs.
 pub(crate) const SMALL_BUNDLE_BYTES: usize = 8 * 1024;
 
 /// Adapts [`Compute`] to the ledger's [`Parallel`] trait. The caller must already be off the async runtime.
@@ -51,13 +51,13 @@ impl BundleVerdicts {
         &self.verdicts
     }
 
-    /// One bit per transaction, set if it passed.
+    /// Returns a bitmap with one bit per transaction, which is set if the transaction is valid.
     pub fn bitmap(&self) -> VerdictBitmap {
         let passed: Vec<bool> = self.verdicts.iter().map(Result::is_ok).collect();
         VerdictBitmap::of(&passed)
     }
 
-    /// The rejected transactions by their index in the bundle, ascending.
+    /// Returns the bundle index and rejection reason of each rejected transaction, in ascending order.
     pub fn rejections(&self) -> Vec<(usize, Rejection)> {
         let indexed = self.verdicts.iter().enumerate();
         indexed.filter_map(|(index, verdict)| verdict.clone().err().map(|reason| (index, reason))).collect()
@@ -115,7 +115,8 @@ pub fn validate_in_slices(
     BundleVerdicts { verdicts }
 }
 
-/// Transactions per slice. The number of slices is a power of two, so that they divide evenly among cores.
+/// Returns the number of transactions to validate in each parallel job. The number of jobs is a power of two, so that
+/// they divide evenly among cores.
 fn slice_transactions(transactions: usize) -> usize {
     let slices = (1 << (transactions / SLICE_TRANSACTIONS_MIN).max(1).ilog2()).min(SLICES_MAX);
     transactions.div_ceil(slices).max(1)
@@ -134,10 +135,10 @@ fn split_into_slices(submissions: &[Submission], slice_transactions: usize) -> V
     slices
 }
 
-/// The decoded members of one submission.
+/// The result of decoding the transactions of one submission.
 enum DecodedSubmission {
     Complete(Vec<ReceivedTransaction>),
-    /// At least one member cannot be decoded. Holds a flag per member, set if that member is decodable.
+    /// At least one transaction cannot be decoded. Contains one flag per transaction, which is set if it is decodable.
     Malformed(Vec<bool>),
 }
 

@@ -30,25 +30,27 @@ const VERSION_WITH_LEDGER: u8 = 2;
 /// Length in bytes of a request's ledger prefix: the version byte and the ledger's identity.
 const LEDGER_PREFIX_BYTES: usize = 35;
 
-/// The version of a request whose bundle uses signing policies. Older validators refuse the request, whereas they would reject its
-/// transactions as malformed.
+/// The version byte of a request whose bundle uses signing policies. It makes older validators refuse the request,
+/// instead of wrongly rejecting its transactions as malformed.
 const VERSION_WITH_POLICIES: u8 = 3;
 
-/// Length of version and epoch, in bytes.
+/// The length of a request's header (version byte and epoch), in bytes.
 const REQUEST_HEADER_BYTES: usize = 9;
 
-/// Longest announced address, in bytes: a host name of 253, a colon and a port.
+/// The maximum length of an announced address, in bytes: a 253-byte host name, a colon and a port.
 const ADDRESS_BYTES_MAX: usize = 259;
 
-/// A validator refuses a request because it is already checking as many bundles as allowed. Retry later.
+/// The refusal code with which a validator reports that it is at its limit of concurrent bundles. The caller should
+/// retry later.
 pub const REFUSED_OVERLOADED: u16 = 1;
-/// A validator or pool refuses a message because it, or the bundle in it, cannot be decoded.
+/// The refusal code for a message or bundle that cannot be decoded.
 pub const REFUSED_MALFORMED: u16 = 2;
-/// A validator refuses a method that it does not serve.
+/// The refusal code for a method that validators do not serve.
 pub const REFUSED_METHOD: u16 = 3;
-/// A pool refuses an announcement: invalid signature, another ledger, outdated, or too many keys or instances.
+/// The refusal code for an announcement that has an invalid signature, is for another ledger, is stale, or exceeds the
+/// pool's limits on keys or instances.
 pub const REFUSED_ANNOUNCEMENT: u16 = 4;
-/// A validator refuses a request because it checks transactions of another ledger.
+/// The refusal code for a request that is meant for a different ledger from the validator's.
 pub const REFUSED_OTHER_LEDGER: u16 = 5;
 
 /// Why a message cannot be decoded.
@@ -70,9 +72,9 @@ pub enum MessageFault {
 pub struct ValidateRequest {
     /// The epoch of the validator set that the certificate is for.
     pub epoch: u64,
-    /// The bundle ([`ledger::bundle`]), packed or not.
+    /// The encoded bundle ([`ledger::bundle`]), which may be compressed.
     pub bundle: Bytes,
-    /// Whether the bundle has a transaction of format 2.
+    /// Whether any transaction in the bundle uses signing policies (transaction format 2).
     pub uses_policies: bool,
 }
 
@@ -93,7 +95,7 @@ impl ValidateRequest {
         [&ledger_prefix(identity), request].concat().into()
     }
 
-    /// Whether an encoded request names a ledger other than this one.
+    /// Returns whether an encoded request is addressed to a ledger other than `identity`.
     #[must_use]
     pub fn is_for_other_ledger(body: &[u8], identity: &LedgerIdentity) -> bool {
         body.first() == Some(&VERSION_WITH_LEDGER)
@@ -115,13 +117,13 @@ impl ValidateRequest {
     }
 }
 
-/// A validator's reply.
+/// A validator's reply to a [`ValidateRequest`]: its certificate, and the reasons for any rejections.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ValidateReply {
     /// The validator's signed verdicts.
     pub certificate: Certificate,
-    /// Index and reason of every rejected transaction, ascending. Not signed: replicas need only the certificate, and
-    /// the reasons are for the senders.
+    /// The index and reason of every rejected transaction, in ascending order. The reasons are unsigned, because they
+    /// are only reported to clients; replicas need only the certificate.
     pub rejections: Vec<(u32, Rejection)>,
 }
 
@@ -224,7 +226,8 @@ pub enum AnnouncementFault {
 }
 
 impl Announcement {
-    /// Announces the validator with this key at `address`. The time is that of the validator's clock.
+    /// Creates a signed announcement that the validator with `key` listens at `address`. `announced_unix_ms` comes from
+    /// the validator's clock.
     #[must_use]
     pub fn new(identity: &LedgerIdentity, address: &Address, announced_unix_ms: u64, key: &SigningKey) -> Self {
         let mut announcement = Self {
@@ -271,7 +274,7 @@ impl Announcement {
         self.validator
     }
 
-    /// The time of the validator's clock. It only serves to tell newer announcements from older ones.
+    /// Returns the announcement's timestamp on the validator's clock. It is used only to order announcements.
     pub const fn announced_unix_ms(&self) -> u64 {
         self.announced_unix_ms
     }

@@ -1,4 +1,5 @@
-//! Recognises transactions of format 2, and estimates the extra work of validating them.
+//! Detects transactions that use signing policies (transaction format 2), and estimates the extra work of validating
+//! them.
 //!
 //! Bundles are sized in bytes, which underestimates transactions that consist mostly of signatures.
 
@@ -10,11 +11,11 @@ use ledger::policy::PublicKey;
 use ledger::transaction::{ReceivedTransaction, SeenHead};
 use ledger::{ClusterId, LogTime};
 
-/// The validation cost of an Ed25519 key, in equivalent bytes: about the size of an ordinary payment, which has one
-/// signature.
+/// The cost of validating one Ed25519 key, expressed in bytes of ordinary transactions. It is about the size of a
+/// payment, which has one signature.
 const ED25519_WEIGHT_BYTES: usize = 400;
-/// The validation cost of a P-256 key, in equivalent bytes. P-256 costs more than Ed25519 because its signatures cannot
-/// be verified in batches.
+/// The cost of validating one P-256 key, expressed in bytes of ordinary transactions. P-256 costs more than Ed25519,
+/// because its signatures cannot be verified in batches.
 const P256_WEIGHT_BYTES: usize = 4 * ED25519_WEIGHT_BYTES;
 
 /// The work that signing policies add to validation, expressed in bytes of ordinary transactions.
@@ -34,13 +35,14 @@ impl PolicyWork {
         decoded.filter(ReceivedTransaction::uses_policies).map(|received| Self::estimate_extended(&received)).sum()
     }
 
-    /// Whether any transaction has format 2, which validators before protocol 11 cannot decode.
+    /// Returns whether any transaction uses signing policies, which validators before protocol 11 cannot decode.
     #[must_use]
     pub const fn uses_policies(self) -> bool {
         self.0 > 0
     }
 
-    /// The number of bytes to add to the size of the transactions.
+    /// Returns the extra work in equivalent bytes, which is added to the transactions' size to estimate their
+    /// validation cost.
     #[must_use]
     pub const fn bytes(self) -> usize {
         self.0
@@ -50,7 +52,8 @@ impl PolicyWork {
         let new_policy = received.policy_change().and_then(|signed| signed.change.action.policy());
         let keys = received.claims().map(|(_, claim)| claim.key).chain(new_policy.into_iter().flat_map(|it| it.keys()));
         let weight = |key| if matches!(key, PublicKey::Ed25519(_)) { ED25519_WEIGHT_BYTES } else { P256_WEIGHT_BYTES };
-        // count at least 1, because a transaction that completes a recovery has format 2 but no keys
+        // Return at least 1, because 0 means that no signing policy is used. A transaction that completes a key
+        // recovery uses a policy, but has no keys to verify.
         Self(keys.map(weight).sum::<usize>().max(1))
     }
 }
@@ -69,11 +72,12 @@ impl Sum for PolicyWork {
     }
 }
 
-/// A quick filter that returns true for every transaction of format 2, with few false positives. Such a transaction
-/// either relays a policy change and has no signers, or has an empty signature list followed by the tag 2 and the
-/// number of signers.
+/// Returns whether an encoded transaction may use signing policies, without fully decoding it. There are few false
+/// positives and no false negatives. A transaction that uses policies either relays a policy change and has no signers,
+/// or has an empty signature list followed by the tag 2 and the number of signers.
 ///
-/// Checking the length of the signature list would not be reliable, because a crafted key can imitate that length.
+/// The function searches for that byte sequence instead of reading the length of the signature list, because a crafted
+/// key can imitate the length field.
 fn may_have_extension(mut bytes: &[u8]) -> bool {
     let Ok((.., signers)) = <(ClusterId, u16, LogTime, u64, Option<SeenHead>, u32)>::deserialize(&mut bytes) else {
         return false;

@@ -17,8 +17,8 @@
 //!   overloaded validators, because a node that starts to validate under load delays its own work.
 //! * If the node's own certificate is not enough either, it asks *standbys*: other nodes whose keys are in the
 //!   validator set. Each checks the bundle itself and signs with its own key, under the same rules as any validator.
-//! * The node also checks bundles that cost less than a call ([`PoolOptions::local_bytes_max`]), if one certificate is
-//!   enough.
+//! * If one certificate is enough, the node also validates small bundles itself, because that is cheaper than a remote
+//!   call ([`PoolOptions::local_bytes_max`]).
 //! * An instance that refuses a bundle with signing policies is *outdated*. It gets only other bundles until a probe
 //!   shows that it has been upgraded.
 //! * Processes with the same key are instances of one validator. They share its work, and if one instance signs a false
@@ -53,11 +53,11 @@ use call::{CallFault, EncodedRequest, VerifiedReply};
 use roster::{Instance, Probe, Roster, other_validator_reason};
 use round::CertificationRound;
 
-/// Validators are sent a bundle at least this often, even if every bundle is small enough to check locally, so that a
-/// failed validator is detected before it is needed.
+/// The longest time for which small bundles are validated locally before one is sent to a validator. This detects a
+/// failed validator before it is needed.
 const ROUND_INTERVAL_MAX: Duration = Duration::from_millis(100);
 
-/// Options of a pool.
+/// The addresses, timeouts and limits of a [`ValidatorPool`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PoolOptions {
     /// Addresses of validators that do not announce themselves, one validator each. Their keys are learned from their
@@ -67,7 +67,7 @@ pub struct PoolOptions {
     pub in_flight_max: usize,
     /// Time without a response after which a call counts as failed.
     pub call_timeout: Duration,
-    /// Time without the required certificates after which a bundle is returned to the gateway.
+    /// The timeout for obtaining all of a bundle's required certificates.
     pub certify_timeout: Duration,
     /// The minimum wait for a response before the bundle is also sent to another validator.
     pub hedge_delay_min: Duration,
@@ -76,12 +76,12 @@ pub struct PoolOptions {
     pub hedge_delay_max: Duration,
     /// How long a validator receives no bundles after its first failure. The period doubles with each further failure.
     pub probation_min: Duration,
-    /// The maximum time for which a failed validator is on probation before it is probed again.
+    /// The maximum time for which a failed validator receives no bundles before it is probed again.
     pub probation_max: Duration,
     /// Time after which an announcement expires.
     pub announcement_lease: Duration,
-    /// The node checks bundles up to this size itself, provided that a validator was sent a bundle within the last 100
-    /// ms or all validators are distant.
+    /// The maximum size of a bundle that the node validates itself instead of calling a validator. This applies only if
+    /// a validator was sent a bundle within the last 100 ms, or all validators are in other regions.
     pub local_bytes_max: usize,
     /// The limits for bundles.
     pub limits: Limits,
@@ -109,7 +109,7 @@ impl Default for PoolOptions {
 /// senders.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertifiedBundle {
-    /// Agreeing certificates of different validators, as many as required.
+    /// The required number of matching certificates, each from a different validator.
     pub certificates: Vec<Certificate>,
     /// Index and reason of every rejected transaction, ascending.
     pub rejections: Vec<(usize, Rejection)>,
@@ -118,7 +118,7 @@ pub struct CertifiedBundle {
 /// Why a bundle could not be certified. The bundle was not sequenced, so a retry is safe.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PoolFault {
-    /// Too few validators are usable, even with this node.
+    /// Too few validators are usable, even when this node's own key is counted.
     #[error("{found} of the {required} validators that a bundle needs are usable")]
     TooFewValidators {
         /// The number of certificates that were obtained or are obtainable.
@@ -138,24 +138,25 @@ pub enum PoolFault {
     },
 }
 
-/// Number of bundles that the usable validators can check at the same time, if each of them checks one. A bundle
-/// occupies as many validators as it needs certificates.
+/// How many bundles a pool can validate concurrently, assuming one bundle per validator instance. Each bundle occupies
+/// one instance per required certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PoolCapacity {
     /// The number of bundles that all usable validators can check concurrently.
     pub concurrent: usize,
-    /// The number of bundles that can be checked by the validators with no request from this pool in flight.
+    /// The number of bundles that the idle validators can check concurrently. A validator is idle if this pool has no
+    /// request in flight to it.
     pub idle: usize,
 }
 
 /// Whether a pool can obtain the required certificates. A validator that refuses bundles as overloaded counts as available.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CertificateSupply {
-    /// The regular validators and this node are enough.
+    /// The regular validators and this node can provide the required certificates without standby validators.
     Sufficient,
     /// The required certificates can be obtained only with the help of standby validators.
     NeedsStandbys,
-    /// No bundle can be certified.
+    /// Too few validators are available to certify any bundle, even with standby validators.
     Insufficient {
         /// The number of certificates that can be obtained.
         found: usize,
@@ -167,15 +168,15 @@ pub enum CertificateSupply {
 /// Counters of a pool since it started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PoolMetrics {
-    /// Bundles that got all their certificates.
+    /// The number of bundles that obtained all required certificates.
     pub bundles: u64,
-    /// Bundles returned without certificates.
+    /// The number of bundles that could not be certified.
     pub uncertified_bundles: u64,
-    /// Bundles for which this node's own check replaced a missing validator.
+    /// The number of bundles that this node validated itself because too few validators were usable.
     pub fallback_bundles: u64,
-    /// Bundles that were certified with the help of standbys.
+    /// The number of bundles certified with the help of standby validators.
     pub standby_bundles: u64,
-    /// Bundles sent to an additional validator because another was slow.
+    /// The number of hedged requests, which send a bundle to an additional validator because another is slow.
     pub hedges: u64,
     /// Failed calls: the validator was unreachable, timed out, or sent an invalid response.
     pub failures: u64,
@@ -243,9 +244,9 @@ struct PoolInner {
     local_key: SigningKey,
     entropy: Arc<dyn Entropy>,
     roster: Mutex<Roster>,
-    /// Notifies waiting rounds that a validator has become usable or has free capacity.
+    /// Wakes pending certifications when a validator becomes usable or has free capacity.
     roster_changed: Notify,
-    /// When the last round began, and under which epoch.
+    /// The time and epoch at which a bundle was last sent to the validators instead of being validated locally.
     last_round: Mutex<Option<(Instant, u64)>>,
 }
 
@@ -281,13 +282,13 @@ impl ValidatorPool {
             roster_changed,
             last_round: Mutex::default(),
         });
-        // the task exits by itself when the pool is dropped
+        // Detach the maintenance task, which exits when the pool is dropped.
         drop(tasks::spawn(maintain(Arc::downgrade(&inner))));
         Self { inner }
     }
 
-    /// Obtains the certificates that `set` requires for a bundle with this layout. The bundle may be packed. `work`
-    /// must be the [`PolicyWork`] of the bundle's transactions.
+    /// Obtains the certificates that the validator set requires for `bundle`, which may be compressed. `layout` and
+    /// `work` must describe that bundle.
     ///
     /// Dropping the future loses only the result: running calls complete and release their capacity.
     ///
@@ -335,7 +336,7 @@ impl ValidatorPool {
         if is_small { certify() } else { offload(&*self.inner.compute, certify).await }
     }
 
-    /// The number of bundles that the validators of this set could check now.
+    /// Returns how many bundles the usable validators in `set` can check concurrently.
     #[must_use]
     pub fn capacity(&self, set: &ValidatorSet) -> PoolCapacity {
         self.inner.roster().capacity(&self.inner.options, set)
@@ -347,8 +348,8 @@ impl ValidatorPool {
         self.inner.roster().supply(set)
     }
 
-    /// Returns [`Self::supply`], and starts the probes that keep it accurate while there are no bundles. Call this at least once
-    /// a second. It probes nothing if this node's own certificate is enough.
+    /// Returns whether the required certificates can be obtained, and probes idle validators to keep that result
+    /// current. Call this at least once a second. No idle validator is probed if this node's own certificate is enough.
     #[must_use]
     pub fn check_supply(&self, set: &ValidatorSet) -> CertificateSupply {
         let (mut roster, now) = (self.inner.roster(), Instant::now());
@@ -374,13 +375,15 @@ impl ValidatorPool {
         self.inner.roster().needs_outdated_instances(set)
     }
 
-    /// Sets the standbys: the keys and addresses of other nodes, which get bundles only while too few validators are usable.
+    /// Sets the keys and addresses of the standby validators, which are other nodes that validate bundles only while
+    /// too few regular validators are usable.
     pub fn set_standbys(&self, standbys: Vec<(Party, Address)>) {
         let standbys = standbys.into_iter().map(|(validator, address)| Instance { validator, address }).collect();
         self.inner.roster().set_standbys(&self.inner.options, standbys, Instant::now());
     }
 
-    /// Updates the active validator set, which status and probes use. [`Self::certify`] does this too.
+    /// Updates the active validator set that the pool uses for status reports and health probes. [`Self::certify`] also
+    /// updates it.
     pub fn update_validator_set(&self, set: &ValidatorSet) {
         self.inner.roster().update_validator_set(set);
     }
@@ -404,8 +407,8 @@ impl ValidatorPool {
         pardoned
     }
 
-    /// Every known instance of a validator, sorted by key, then the configured addresses at which no validator is
-    /// known. Standbys are listed only if they are faulty.
+    /// Returns the status of every known validator instance, sorted by key, followed by the configured addresses with
+    /// no known validator. Standby validators are listed only if they are faulty.
     pub fn status(&self) -> Vec<ValidatorStatus> {
         self.inner.roster().status(&self.inner.options)
     }
@@ -421,8 +424,8 @@ impl PoolInner {
         self.roster.lock()
     }
 
-    /// Returns whether this node should validate the bundle itself instead of calling validators. If not, records the
-    /// start of a certification round.
+    /// Returns whether this node should validate the bundle itself. If not, records that a bundle is being sent to the
+    /// validators now.
     fn should_validate_locally(&self, weight: usize, set: &ValidatorSet) -> bool {
         let mut last_round = self.last_round.lock();
         let is_local = weight <= self.options.local_bytes_max
@@ -447,7 +450,8 @@ impl PoolInner {
         next_u64(&*self.entropy)
     }
 
-    /// Records the result of a call in the roster, even if no round waits for it any more.
+    /// Updates a validator instance's health and statistics with the result of a call, even if the result is no longer
+    /// needed.
     fn record_call(&self, instance: &Instance, latency: Duration, result: &Result<VerifiedReply, CallFault>) {
         let (now, random) = (Instant::now(), self.random_u64());
         let mut roster = self.roster();
@@ -468,7 +472,7 @@ impl PoolInner {
     }
 }
 
-/// The size of a bundle in bytes: packed or unpacked, whichever is more.
+/// Returns the larger of a bundle's compressed and uncompressed sizes, in bytes.
 fn bundle_size(bundle: &[u8]) -> usize {
     bundle.len().max(bundle::unpacked_bytes(bundle))
 }
@@ -499,7 +503,7 @@ async fn maintain(pool: Weak<PoolInner>) {
         let Some(inner) = pool.upgrade() else { return };
         let probes = inner.roster().due_probes(Instant::now());
         for probe in probes {
-            // the probe task is not awaited, because it records its own result in the roster
+            // Detach the probe task, because it records its own result in the pool.
             drop(tasks::spawn(run_probe(Arc::clone(&inner), probe)));
         }
         let instances = inner.roster().due_measurements(Instant::now());
@@ -525,7 +529,8 @@ async fn measure_round_trip(inner: Arc<PoolInner>, instance: Instance) {
     }
 }
 
-/// Sends an empty bundle to an outdated instance, in the request version for signing policies.
+/// Checks whether an outdated validator instance now supports signing policies, by sending an empty bundle in a request
+/// format that only upgraded validators accept.
 async fn check_upgrade(inner: Arc<PoolInner>, instance: Instance) {
     let epoch = inner.roster().epoch();
     let request = Arc::new(EncodedRequest::probe(epoch, &inner.options.limits, true));
@@ -535,7 +540,7 @@ async fn check_upgrade(inner: Arc<PoolInner>, instance: Instance) {
     }
 }
 
-/// Sends an empty bundle to a validator.
+/// Probes a validator with an empty bundle, and records the result.
 async fn run_probe(inner: Arc<PoolInner>, probe: Probe) {
     let epoch = inner.roster().epoch();
     let request = Arc::new(EncodedRequest::probe(epoch, &inner.options.limits, false));

@@ -30,7 +30,7 @@ pub struct ServiceOptions {
     /// The maximum number of bundles checked concurrently. Each may need as much memory as the largest bundle, and
     /// bundles beyond those needed to keep the cores busy only add queueing.
     pub concurrent_max: usize,
-    /// Time after which a refused pool may retry.
+    /// The retry delay that the validator suggests when it refuses a request as overloaded.
     pub retry_after: Duration,
     /// An artificial delay per transaction, for benchmarks of work distribution. Responses are delayed one bundle at a
     /// time, to simulate a single core. Zero in production.
@@ -52,11 +52,11 @@ pub struct ValidatorServiceMetrics {
     pub transactions: u64,
     /// Number of rejected transactions in the certified bundles.
     pub rejected: u64,
-    /// Bundles being checked now.
+    /// The number of bundles that are currently being validated.
     pub busy: u64,
     /// Requests refused because the concurrency limit was reached.
     pub refused: u64,
-    /// Requests refused because they could not be decoded.
+    /// The number of requests refused because they could not be decoded or were for another ledger.
     pub malformed: u64,
 }
 
@@ -109,7 +109,7 @@ impl ValidatorService {
         ValidatorServiceMetrics { busy: saturating::to_u64(permits_taken), ..*self.shared.metrics() }
     }
 
-    /// Time taken to check each bundle.
+    /// Returns the distribution of the time taken to validate a bundle.
     pub fn check_times(&self) -> Distribution {
         self.shared.check_times.distribution()
     }
@@ -143,10 +143,11 @@ impl ValidatorService {
             });
         }
         let request = ValidateRequest::decode(&body).map_err(|fault| shared.refuse_malformed(&fault.to_string()))?;
-        // under a policy, a few kilobytes can hold dozens of P-256 signatures
+        // Never validate a bundle inline if it uses signing policies, because a few kilobytes can then hold dozens of
+        // slow P-256 signatures.
         let is_small =
             !request.uses_policies && body.len().max(bundle::unpacked_bytes(&request.bundle)) <= SMALL_BUNDLE_BYTES;
-        // the job holds the permit, because it runs to its end even if the caller stops waiting
+        // Move the permit into the job, because the job runs to completion even if the caller stops waiting.
         let check = move || {
             let compute = if is_small { &Inline } else { &*job.compute };
             Stage::Validation
@@ -219,7 +220,7 @@ impl Service for ValidatorService {
     }
 
     fn accept(&self, _method: Method, duplex: Duplex) {
-        // validators serve no streams; dropping the stream closes it for the caller
+        // Close the stream by dropping it, because validators serve no streams.
         drop(duplex);
     }
 }

@@ -29,8 +29,8 @@ impl EncodedRequest {
         Self { body, digest: layout.digest(), transactions: layout.members().len(), epoch, uses_policies }
     }
 
-    /// A request with an empty bundle. A certificate for it shows that the validator runs, has its key and knows this
-    /// version.
+    /// Creates a probe request with an empty bundle. A valid certificate in reply shows that the validator is running,
+    /// holds its key and supports the request version.
     pub(super) fn probe(epoch: u64, limits: &Limits, uses_policies: bool) -> Self {
         let bundle = Bytes::from(BundleBuilder::new().finish());
         let layout = BundleLayout::read(&bundle, limits).expect("an empty bundle is a bundle");
@@ -38,7 +38,8 @@ impl EncodedRequest {
     }
 }
 
-/// Checking a reply up to this size costs about one signature, which is less than waking another thread for it.
+/// The maximum size of a reply that is verified inline. Verifying it costs about one signature check, which is cheaper
+/// than waking another thread.
 const SHORT_REPLY_BYTES: usize = 1024;
 
 /// A verified certificate with the matching rejection reasons.

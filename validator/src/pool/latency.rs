@@ -7,7 +7,7 @@ use std::time::Duration;
 /// load within seconds.
 const SAMPLES_MAX: usize = 32;
 
-/// The latest latencies of one instance.
+/// The most recent response latencies of one validator instance.
 #[derive(Debug, Default)]
 pub(super) struct Latencies {
     recent: VecDeque<Duration>,
@@ -35,15 +35,18 @@ impl Latencies {
     }
 }
 
-/// A response counts as late after this multiple of the typical latency.
+/// The multiple of the typical latency after which a request is also sent to another validator.
 const LATE_FACTOR: u32 = 3;
 /// If all validators are slow, the hedge delay may grow to this multiple of its configured maximum.
 const SLOW_FACTOR: u32 = 3;
 
-/// Returns the time after which a response counts as late. The typical latency is the median of the validators' 95th
-/// percentiles, so that a slow minority cannot raise it. The result is [`LATE_FACTOR`] times the typical latency,
-/// clamped between `min` and `max`. If all validators are slow because they are busy, hedging only takes capacity from
-/// other bundles. The result is therefore at least 1.5 times the typical latency, up to [`SLOW_FACTOR`] times `max`.
+/// Returns how long to wait for a response before also sending the request to another validator.
+///
+/// The delay is [`LATE_FACTOR`] times the typical latency, clamped between `min` and `max`. The typical latency is the
+/// median of the validators' 95th percentiles, so that a slow minority cannot raise it.
+///
+/// If all validators are busy, hedging only takes capacity from other bundles. The delay is therefore at least 1.5
+/// times the typical latency, up to [`SLOW_FACTOR`] times `max`.
 pub(super) fn hedge_delay(p95_latencies: impl Iterator<Item = Duration>, min: Duration, max: Duration) -> Duration {
     let mut sorted: Vec<Duration> = p95_latencies.collect();
     sorted.sort_unstable();

@@ -33,8 +33,8 @@ use super::latency::{Latencies, hedge_delay};
 use super::{PoolCapacity, PoolMetrics, PoolOptions, ValidatorState, ValidatorStatus};
 use crate::message::{AnnounceReply, Announcement, AnnouncementFault};
 
-/// The maximum number of tracked keys that are outside the validator set. A set grows by a few keys at a time, whereas
-/// anyone who can reach this node can create any number of keys.
+/// The maximum number of tracked keys that are outside the validator set. The limit is needed because any peer can
+/// announce arbitrary keys, whereas a real validator set grows by only a few keys at a time.
 const UNKNOWN_KEYS_MAX: usize = 64;
 
 /// The maximum number of instances tracked for one validator. This exceeds any real deployment, and bounds the memory
@@ -45,8 +45,8 @@ const INSTANCES_MAX: usize = 256;
 /// serves some bundles in between.
 const REFUSALS_MAX: u32 = 8;
 
-/// The maximum back-off after a validator refuses a bundle as overloaded. The default below applies if the refusal
-/// gives no retry delay.
+/// The maximum backoff after a validator refuses a bundle as overloaded. [`BUSY_BACKOFF_DEFAULT`] applies if the
+/// refusal gives no retry delay.
 const BUSY_BACKOFF_MAX: Duration = Duration::from_secs(1);
 const BUSY_BACKOFF_DEFAULT: Duration = Duration::from_millis(50);
 
@@ -59,7 +59,7 @@ const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct Roster {
     pub(super) metrics: PoolMetrics,
-    /// This node's own key, which is never called over the network.
+    /// This node's own validator key. The pool never sends bundles to instances with this key.
     local_key: Party,
     members: BTreeMap<Instance, InstanceState>,
     configured: BTreeMap<Address, ConfiguredAddress>,
@@ -85,8 +85,8 @@ struct InstanceState {
     failures: u32,
     /// Number of refusals since the instance's last successful response.
     refusals: u32,
-    /// Whether the latest probation began because the instance refused bundles. Such an instance is running, so it
-    /// still counts towards the certificate supply.
+    /// Whether the instance's latest suspension was caused by overload. An overloaded instance is still running, so it
+    /// counts as able to provide certificates.
     is_overloaded: bool,
     /// When to check next whether the instance has been upgraded. Set only while the instance does not support signing
     /// policies.
@@ -103,14 +103,14 @@ struct InstanceState {
     refused: u64,
 }
 
-/// Determines how long an instance stays in the roster.
+/// Determines how long the pool tracks a validator instance.
 #[derive(Debug, Clone, Copy)]
 enum Lease {
-    /// The instance stays permanently, because its address is configured.
+    /// The instance is tracked permanently, because its address is configured.
     Configured,
-    /// The instance stays until its latest announcement expires.
+    /// The instance is tracked until its latest announcement expires.
     Announced { expires: Instant, unix_ms: u64 },
-    /// The instance stays while the node lists it as a standby.
+    /// The instance is tracked while the node lists it as a standby validator.
     Standby,
 }
 
@@ -129,7 +129,7 @@ struct ConfiguredAddress {
     failures: u32,
 }
 
-/// A probe to be sent.
+/// The target of a health probe, which sends an empty bundle to a validator's address.
 #[derive(Debug)]
 pub(super) struct Probe {
     pub(super) address: Address,
@@ -137,7 +137,7 @@ pub(super) struct Probe {
     pub(super) validator: Option<Party>,
 }
 
-/// Capacity reserved at an instance. Dropping it releases the capacity.
+/// A slot reserved for one bundle at a validator instance. Dropping the reservation frees the slot.
 #[derive(Debug)]
 pub(super) struct Reservation {
     pub(super) instance: Instance,
@@ -148,7 +148,8 @@ pub(super) struct Reservation {
 #[derive(Debug)]
 pub(super) enum Selection {
     Reserved(Reservation),
-    /// All usable validators are at capacity. If they refused calls, contains the earliest time to retry.
+    /// All usable validators are at capacity. If some are backing off after an overload, the value is the earliest time
+    /// at which to retry.
     Wait(Option<Instant>),
     /// No validator is usable.
     NoneUsable,
@@ -159,9 +160,9 @@ pub(super) enum Selection {
 pub(super) struct Exclusions<'a> {
     /// Instances to which the bundle was already sent.
     pub(super) called: &'a BTreeSet<Instance>,
-    /// Validators from which another response would not help.
+    /// The validators to exclude because their certificate has already arrived or is expected.
     pub(super) validators: BTreeSet<Party>,
-    /// Whether all standbys are excluded.
+    /// Whether standby validators are excluded from the selection.
     pub(super) standbys: bool,
     /// Whether instances that do not support signing policies are excluded.
     pub(super) outdated: bool,
@@ -172,8 +173,8 @@ pub(super) struct Exclusions<'a> {
 pub(super) enum SelectionReason {
     /// The bundle needs another certificate.
     CertificateNeeded,
-    /// Another validator is slow. Such a hedge uses at most half of an instance's capacity, so that one slow
-    /// validator cannot take the others' capacity away from normal work.
+    /// The request is a hedge for a slow validator. Hedged requests use at most half of an instance's capacity, so that
+    /// one slow validator cannot crowd out normal work on the others.
     Hedge,
 }
 
@@ -213,7 +214,8 @@ impl InstanceState {
         matches!(self.health, InstanceHealth::Healthy)
     }
 
-    /// The measured round trip. It is zero for an instance that is nearby, or has not been measured.
+    /// Returns the instance's shortest round-trip time, or zero if the instance is in the same region or has not been
+    /// measured.
     fn distance(&self) -> Duration {
         let Some(measured) = self.round_trips.shortest() else { return Duration::ZERO };
         let shortest = self.latencies.shortest().map_or(measured, |bundle| bundle.min(measured));
@@ -258,7 +260,8 @@ impl Roster {
         self.epoch
     }
 
-    /// Among the nearest instances that have capacity, chooses the one with the fewest bundles in progress, at random among equals.
+    /// Chooses the least loaded of the nearest validator instances that have capacity, and reserves a slot there. Ties
+    /// are broken at random.
     pub(super) fn choose(
         &self,
         options: &PoolOptions,
@@ -317,7 +320,8 @@ impl Roster {
             .is_some_and(|nearest| nearest > NEARBY_ROUND_TRIP_MAX)
     }
 
-    /// The instances whose distance has to be measured now.
+    /// Returns the validator instances whose round-trip time is due to be measured, and schedules their next
+    /// measurement.
     pub(super) fn due_measurements(&mut self, now: Instant) -> Vec<Instance> {
         let mut due = Vec::new();
         for (instance, member) in &mut self.members {
@@ -403,7 +407,8 @@ impl Roster {
         self.metrics.failures += 1;
         let Some(member) = self.members.get_mut(instance) else { return };
         member.failed += 1;
-        // only the first of several calls that fail together counts, because they have the same cause
+        // Suspend the instance only if it is still healthy, so that concurrent calls that fail for the same reason
+        // extend its backoff only once.
         if member.is_healthy() {
             let Instance { validator, address } = instance;
             tracing::warn!(%validator, %address, reason, "validator failed and is on probation");
@@ -441,8 +446,8 @@ impl Roster {
             InstanceState::new(options, lease, now)
         });
         match member.lease {
-            // an older announcement arrived late or was replayed, so the lease is not renewed; after a validator's
-            // clock was set back, its announcements are accepted again once the lease has expired
+            // Do not renew the lease for an older announcement, which arrived late or was replayed. If a validator's
+            // clock was set back, its announcements are accepted again once the lease has expired.
             Lease::Announced { unix_ms: newest, .. } if unix_ms < newest => {}
             Lease::Announced { .. } | Lease::Configured | Lease::Standby => member.lease = lease,
         }
@@ -470,8 +475,8 @@ impl Roster {
         Ok(())
     }
 
-    /// Removes instances whose announcements expired. Those of faulty validators stay, so that they remain in the
-    /// status.
+    /// Removes the instances whose announcements have expired. Instances of faulty validators are retained, so that the
+    /// status still reports them.
     fn remove_expired(&mut self, now: Instant) {
         let faulty = &self.faulty;
         self.members.retain(|Instance { validator, address }, member| {
@@ -483,7 +488,7 @@ impl Roster {
         });
     }
 
-    /// All probes that are due now.
+    /// Returns the health probes that are due, and marks them as in flight.
     pub(super) fn due_probes(&mut self, now: Instant) -> Vec<Probe> {
         self.remove_expired(now);
         let mut probes = Vec::new();
@@ -496,8 +501,8 @@ impl Roster {
                 probes.push(Probe { address: address.clone(), validator: Some(*validator) });
             }
         }
-        // An instance whose key is outside the validator set gets no bundles, so only a probe can show that another
-        // validator has taken its address.
+        // Keep probing a configured address whose key is outside the validator set. It receives no bundles, so only a
+        // probe can show that another validator has taken the address.
         let is_watched = |(instance, member): &(&Instance, &InstanceState)| {
             self.keys.contains(&instance.validator) || !matches!(member.lease, Lease::Configured)
         };
@@ -526,12 +531,13 @@ impl Roster {
         }
         let Some(member) = self.members.get_mut(instance) else { return };
         match result {
-            // a refusal shows that the validator is running
+            // Treat a refusal as a successful probe, because it shows that the validator is running.
             Ok(()) | Err(CallFault::Busy(_) | CallFault::Outdated) => {
                 tracing::info!(%validator, %address, "validator recovered");
                 member.health = InstanceHealth::Healthy;
             }
-            // remove the instance, so that its address is probed for the new validator
+            // Remove the instance, so that its address is probed again to discover the validator that now listens
+            // there.
             Err(CallFault::OtherValidator(_)) if matches!(member.lease, Lease::Configured) => {
                 self.members.remove(instance);
             }
@@ -558,7 +564,7 @@ impl Roster {
         let is_in_validator_set = found.is_some_and(|validator| self.keys.contains(&validator));
         configured_address.failures =
             if is_in_validator_set { 0 } else { configured_address.failures.saturating_add(1) };
-        // the address is probed again after this delay if its validator is removed from the roster
+        // Schedule the next probe even after a success, in case the validator is later removed from the pool.
         configured_address.probe_due = now + probation_period(options, configured_address.failures.max(1), random);
         let Some(validator) = found else { return };
         self.members.retain(|other, member| {
@@ -619,8 +625,9 @@ pub(super) fn other_validator_reason(other: &Party) -> String {
     format!("validator {other} responds at its address")
 }
 
-/// Returns the probation period after `failures` failures. The period doubles with each failure, within the limits in
-/// `options`, and has 25% jitter so that the nodes of a cluster do not probe at the same time.
+/// Returns how long a validator receives no bundles after `failures` consecutive failures. The period doubles with each
+/// failure, within the limits in `options`, and has 25% jitter so that the nodes of a cluster do not probe at the same
+/// time.
 fn probation_period(options: &PoolOptions, failures: u32, random: u64) -> Duration {
     let doublings = failures.saturating_sub(1).min(16);
     let period = options.probation_min.saturating_mul(1 << doublings).min(options.probation_max);

@@ -35,15 +35,16 @@ pub(super) struct CertificationRound {
     /// Instances that have not responded yet, each with the time at which its response counts as late.
     pending: BTreeMap<Instance, Instant>,
     calls: FuturesUnordered<BoxFuture<'static, InstanceReply>>,
-    /// The verdicts of this node's own check, if one was needed.
+    /// The verdicts from validating the bundle on this node, if that was needed.
     local_verdicts: Option<BundleVerdicts>,
-    /// Set once the regular validators and this node have turned out to be too few.
+    /// Whether standby validators may be called, because the regular validators and this node cannot provide enough
+    /// certificates.
     uses_standbys: bool,
 }
 
-/// The next step after all useful calls have been made.
+/// The next step in certifying a bundle, after all currently possible calls to validators have been started.
 enum NextStep {
-    /// Wait for responses.
+    /// Wait for the validators that were already called to respond.
     AwaitResponses,
     /// Wait for responses or free capacity. Capacity may become free at the given time, or whenever the pool reports a
     /// change.
@@ -82,7 +83,7 @@ impl CertificationRound {
         let inner = Arc::clone(&self.inner);
         let deadline = Instant::now() + inner.options.certify_timeout;
         while self.certificates.len() < self.required {
-            // created before the check, so that no notification is missed
+            // Subscribe before looking for available validators, so that no notification is missed.
             let changed = inner.roster_changed.notified();
             tokio::pin!(changed);
             let next_step = self.start_calls();
@@ -97,7 +98,7 @@ impl CertificationRound {
             let now = Instant::now();
             let late = self.pending.values().copied().filter(|late_at| *late_at > now).min();
             let wake = [Some(deadline), late, retry_at].into_iter().flatten().min().unwrap_or(deadline);
-            // cancelling a branch loses nothing: each only waits, and the calls stay in the set
+            // Every branch is cancel-safe: each only waits, and unfinished calls remain in `self.calls`.
             tokio::select! {
                 biased;
                 Some((instance, result)) = self.calls.next() => self.handle_response(instance, result).await,
@@ -122,8 +123,8 @@ impl CertificationRound {
             }
             let certified_or_pending = self.expected_validators(|_| true);
             let covered = certified_or_pending.len() >= self.required;
-            // a second instance of the same validator gives no further certificate; it only helps if the first is
-            // slow
+            // Exclude validators with a pending call, unless this request hedges a slow call. A second instance of the
+            // same validator cannot add another certificate.
             let (purpose, validators) = match covered {
                 true => (SelectionReason::Hedge, self.certificates.keys().copied().collect()),
                 false => (SelectionReason::CertificateNeeded, certified_or_pending),
@@ -163,7 +164,8 @@ impl CertificationRound {
         self.certificates.keys().copied().chain(pending).collect()
     }
 
-    /// Starts a call in its own task, so that it completes and is recorded even if this round no longer waits for it.
+    /// Calls a validator in a separate task, so that the call completes and is recorded even if its result is no longer
+    /// needed.
     fn call(&mut self, reservation: Reservation, late_at: Instant) {
         let Reservation { instance, permit } = reservation;
         self.called.insert(instance.clone());
@@ -178,7 +180,8 @@ impl CertificationRound {
             result
         }));
         let flatten_join = |joined: Result<_, tokio::task::JoinError>| {
-            // the task is aborted only when the node stops, which also ends this round
+            // Treat an aborted task as a failed call. Tasks are aborted only when the node stops, which also cancels
+            // this certification.
             joined.unwrap_or_else(|error| Err(CallFault::Failed(error.to_string())))
         };
         self.calls.push(task.map(move |joined| (instance, flatten_join(joined))).boxed());
@@ -187,7 +190,7 @@ impl CertificationRound {
     async fn handle_response(&mut self, instance: Instance, result: Result<VerifiedReply, CallFault>) {
         self.pending.remove(&instance);
         match result {
-            // another instance of this validator was faster
+            // Ignore the reply, because another instance of this validator has already delivered a certificate.
             Ok(_) if self.certificates.contains_key(&instance.validator) => {}
             Ok(verified) => {
                 let differs = self.certificates.values().any(|other| other.rejections != verified.rejections);
@@ -207,7 +210,8 @@ impl CertificationRound {
         }
     }
 
-    /// Adds this node's own certificate, if its key is in the set, and turns to the standbys if that is not enough.
+    /// Makes up for missing validators: adds this node's own certificate if its key is in the validator set, and
+    /// enables the standby validators if that is not enough.
     async fn fall_back(&mut self) -> Result<(), PoolFault> {
         let local = self.inner.local_key.party();
         let can_fall_back = self.set.keys.contains(&local) && !self.certificates.contains_key(&local);
@@ -234,7 +238,7 @@ impl CertificationRound {
         Ok(())
     }
 
-    /// Validates the bundle on this node, and caches the verdicts for the rest of the round.
+    /// Validates the bundle on this node, and caches the verdicts for later calls.
     async fn check_locally(&mut self) -> BundleVerdicts {
         if let Some(local_verdicts) = &self.local_verdicts {
             return local_verdicts.clone();
@@ -246,7 +250,8 @@ impl CertificationRound {
         local_verdicts
     }
 
-    /// If this node has checked the bundle, marks every validator that signed something else as faulty.
+    /// If this node has validated the bundle, marks every validator with different verdicts as faulty and discards its
+    /// certificate.
     fn mark_wrong_as_faulty(&mut self) {
         let Some(local_verdicts) = &self.local_verdicts else { return };
         let local_verdicts = local_verdicts.rejections();

@@ -148,7 +148,8 @@ async fn the_number_of_unknown_keys_is_limited() {
     let unknown_key_announcement =
         validator::message::Announcement::new(&identity(), &address(90), 1, &key(90)).encode();
     assert!(pool.handle_announcement(&unknown_key_announcement).is_err());
-    // new validators of the set are still accepted, and known ones are renewed
+    // At the limit on unknown keys, the pool still accepts announcements from members of the validator set, and from
+    // keys that it already tracks.
     announce(&pool, 250, 1);
     announce(&pool, 3, 2);
     assert_eq!(pool.status().len(), 65);

@@ -59,7 +59,8 @@ fn any_kind() -> impl Strategy<Value = MemberKind> {
     ]
 }
 
-/// The bundle with one changed byte, if it can still be read as a bundle.
+/// Flips the bits in `mask` in one byte of a bundle. Returns the corrupted bundle and its layout, or `None` if the
+/// layout no longer parses.
 fn corrupt_bundle(bytes: &Bytes, offset: usize, mask: u8) -> Option<(Vec<u8>, BundleLayout)> {
     let mut bytes = bytes.to_vec();
     let offset = offset % bytes.len();

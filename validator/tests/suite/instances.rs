@@ -38,7 +38,7 @@ async fn certify(pool: &ValidatorPool, required: u16, keys: &[u8]) -> Result<Vec
     let (bundle, layout) = small_bundle();
     let set = validator_set(1, required, keys);
     let certified = pool.certify(bundle, Arc::clone(&layout), PolicyWork::NONE, &set).await?;
-    // replicas accept only certificates of different validators
+    // Check that a replica would accept the certificates, which requires them to come from distinct validators.
     set.admit(&layout.digest(), 3, &certified.certificates).unwrap();
     Ok(certified.certificates.iter().map(|certificate| certificate.validator).collect())
 }
@@ -68,7 +68,8 @@ async fn a_slow_or_dead_instance_is_replaced_by_another() {
         assert_eq!(certify(&pool, 1, &[1]).await.unwrap(), [party(1)]);
         longest = longest.max(began.elapsed());
     }
-    // the hedge delay is 3 × the typical 10 ms, and the other instance then takes 10 ms
+    // Expect 40 ms at worst. The pool sends a hedged request after 30 ms (three times the typical latency), and the
+    // other instance responds in 10 ms.
     assert_eq!(longest, Duration::from_millis(40));
     assert!(pool.metrics().hedges > 0);
     network.remove(&instance_address(1, 1));

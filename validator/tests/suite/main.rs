@@ -1,4 +1,4 @@
-//! Tests the public interface: verdicts, a validator, and pools on a network in memory.
+//! Integration tests of bundle validation, the validator service and the validator pool, using an in-memory network.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 

@@ -1,4 +1,5 @@
-//! Transactions of format 2: how they are recognised and weighted, and which validators get them.
+//! Tests how the pool detects transactions that use signing policies (format 2), estimates their cost, and routes them
+//! to validators that support them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,7 +53,8 @@ fn format_2_is_recognised_exactly_when_it_decodes() {
         ordinary_transaction(),
         ReceivedTransaction::encode_policy_change(completion.into(), 0, LogTime::ZERO, 0).1,
     ];
-    // this key makes the end of a transaction look like a list of one signature
+    // Craft a key whose bytes make a policy transaction end like an ordinary transaction with one signature. The
+    // estimate must still detect the policy.
     let key = PublicKey::Ed25519(std::array::from_fn(|index| u8::from(index == 28)));
     let authorization =
         Authorization::Policy { id: policy_id(), signatures: [(key, Signature::from_bytes([0; 64]))].into() };

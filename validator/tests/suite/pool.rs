@@ -24,7 +24,7 @@ use crate::support::{
 async fn certify(pool: &ValidatorPool, set: &ledger::certificate::ValidatorSet) -> Result<CertifiedBundle, PoolFault> {
     let (bundle, layout) = small_bundle();
     let certified = pool.certify(bundle, Arc::clone(&layout), PolicyWork::NONE, set).await?;
-    // replicas must accept everything that the pool returns
+    // Check that a replica would accept the certificates that the pool returned.
     let verdicts = set.admit(&layout.digest(), 3, &certified.certificates).unwrap();
     assert_eq!([0, 1, 2].map(|index| verdicts.passed(index).unwrap()), [true, false, true]);
     assert_eq!(certified.rejections, [(1, Rejection::SignatureInvalid { signer: 0 })]);
@@ -59,7 +59,7 @@ fn tamper(network: &MemoryNetwork, number: u8, change: impl Fn(&mut ValidateRepl
     });
 }
 
-/// Makes the validator sign, with a valid signature, that every transaction passes.
+/// Makes validator `number` return correctly signed certificates that declare every transaction valid.
 fn falsify_verdicts(network: &MemoryNetwork, number: u8) {
     tamper(network, number, move |reply| {
         let attested = reply.certificate.attested.clone();
@@ -134,7 +134,8 @@ async fn a_straggler_is_hedged_and_its_late_response_is_harmless() {
         certify(&pool, &set).await.unwrap();
         longest = longest.max(started_at.elapsed());
     }
-    // the hedge delay is 3 × the typical 10 ms, and the other validator then takes 10 ms
+    // Expect 40 ms at worst. The pool sends a hedged request after 30 ms (three times the typical latency), and the
+    // other validator responds in 10 ms.
     assert_eq!(longest, Duration::from_millis(40));
     assert!(pool.metrics().hedges > 0);
     sleep(Duration::from_secs(5)).await;
@@ -167,7 +168,7 @@ async fn a_dead_validator_is_put_on_probation_until_it_recovers() {
         certify(&pool, &set).await.unwrap();
     }
     assert!(is_on_probation(&pool, 1));
-    // probes become rare: about 0.25, 0.5, 1, 2, … seconds apart
+    // The pool probes the dead validator with exponential backoff, starting at about 0.25 seconds.
     let before = network.call_count(&address(1));
     sleep(Duration::from_secs(30)).await;
     let probes = network.call_count(&address(1)) - before;
@@ -367,7 +368,8 @@ async fn a_probe_finds_the_key_at_a_configured_address() {
     network.register(&address(2), Arc::new(service(2)));
     sleep(options().probation_max).await;
     assert_eq!(validator_state(&pool, 2), ValidatorState::Healthy);
-    // another validator takes over the address; it is found too, and is not treated as Byzantine
+    // Start a validator with a different key at the same address. The pool must discover the new key, and must not
+    // treat it as Byzantine.
     network.register(&address(2), Arc::new(service(3)));
     let set = validator_set(2, 1, &[1, 2, 3]);
     for _ in 0..10 {
@@ -410,7 +412,8 @@ async fn an_overloaded_validator_is_not_called_before_its_retry_time() {
     }
     assert!(network.call_count(&address(1)) <= 2);
     assert_eq!((pool.metrics().failures, validator_state(&pool, 1)), (0, ValidatorState::Healthy));
-    // the pool waits for its only validator, and counts it as failed only because it keeps refusing
+    // If the overloaded validator is the only one, the pool retries it, and falls back to local validation only after
+    // repeated refusals.
     let alone = crate::support::validator_set(2, 1, &[1, 200]);
     let started_at = Instant::now();
     certify(&pool, &alone).await.unwrap();
@@ -525,7 +528,7 @@ struct GarbageService;
 
 impl Service for GarbageService {
     fn handle(&self, _method: Method, body: Bytes) -> seams::BoxFuture<'static, Result<Bytes, seams::CallError>> {
-        // returns the request, which is a message but not a reply
+        // Echo the request, which is a well-formed message but not a valid reply.
         assert!(ValidateRequest::decode(&body).is_ok());
         Box::pin(async move { Ok(body) })
     }
@@ -564,7 +567,8 @@ async fn the_node_validates_small_bundles_locally_if_its_own_certificate_suffice
             assert_eq!(certified.certificates[0].validator == local_key().party(), is_local);
             sleep(Duration::from_millis(35)).await;
         }
-        // validators that were just added are tried at once
+        // After an epoch change, the pool sends the next bundle to a validator, so that newly added validators are
+        // tried immediately.
         set.epoch += 1;
         assert_ne!(certify(&pool, &set).await.unwrap().certificates[0].validator, local_key().party());
         assert_eq!(pool.metrics().fallback_bundles, 0);
@@ -606,7 +610,7 @@ async fn a_node_offloads_the_validation_of_larger_bundles() {
     }
 }
 
-/// A pool that has learned that validator 2 is 70 ms away.
+/// Returns a network on which validator 2 responds after 70 ms, and a pool that has already measured that latency.
 async fn with_distant_validator(validators: &[u8], local_bytes_max: usize) -> (Arc<MemoryNetwork>, ValidatorPool) {
     let network = network(validators);
     network.update_endpoint(&address(2), |endpoint| endpoint.delay = Duration::from_millis(70));

@@ -93,7 +93,7 @@ async fn requests_beyond_the_limit_are_refused_until_a_permit_is_free() {
     let mut first = Box::pin(service.validate(request.clone()));
     let mut second = Box::pin(service.validate(request.clone()));
     assert!(poll!(&mut first).is_pending() && poll!(&mut second).is_pending());
-    // no caller waits for the first job any more, but it is still running
+    // Cancel the first request. Its job has not finished, so it must keep its permit.
     drop(first);
     assert_eq!(service.metrics().busy, 2);
     let (code, _, retry_after) = expect_refusal(service.validate(request.clone()).await);

@@ -1,4 +1,5 @@
-//! Standby validators, and the pool's report on whether it can obtain certificates.
+//! Tests when the pool uses standby validators, and how it reports whether enough validators are available to certify
+//! bundles.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +27,8 @@ async fn signers(pool: &ValidatorPool, set: &ValidatorSet) -> Result<Vec<Party>,
     Ok(certificates.iter().map(|certificate| certificate.validator).collect())
 }
 
-/// Calls `check_supply` twice a second for `seconds`, as a node does, and returns the final certificate supply.
+/// Calls `check_supply` twice a second for `seconds`, as a node does. Returns the pool's final report on whether enough
+/// validators are available.
 async fn supply_after(seconds: u32, pool: &ValidatorPool, set: &ValidatorSet) -> CertificateSupply {
     for _ in 0..seconds * 2 {
         assert_eq!(pool.check_supply(set), pool.supply(set));

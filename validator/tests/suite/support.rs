@@ -1,4 +1,4 @@
-//! Signed transactions, bundles, and a network in memory.
+//! Fixtures for the validator tests: signed transactions, bundles and an in-memory network.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug};
@@ -28,7 +28,7 @@ pub(crate) fn key(number: u8) -> SigningKey {
     SigningKey::from_seed([number; 32])
 }
 
-/// The node's own key.
+/// Returns the signing key of the node that owns the validator pool under test.
 pub(crate) fn local_key() -> SigningKey {
     key(200)
 }
@@ -108,7 +108,7 @@ pub(crate) fn bundle(submissions: &[Vec<MemberKind>]) -> (Bytes, Arc<BundleLayou
     (bytes, Arc::new(layout))
 }
 
-/// Three transactions. The signature of the second is invalid.
+/// Returns a bundle of three transactions, of which the second has an invalid signature.
 pub(crate) fn small_bundle() -> (Bytes, Arc<BundleLayout>) {
     bundle(&[vec![MemberKind::Valid], vec![MemberKind::InvalidSignature], vec![MemberKind::Valid]])
 }
@@ -143,7 +143,7 @@ pub(crate) struct Endpoint {
     pub hangs: bool,
 }
 
-/// Delivers calls to endpoints by address. All other addresses are unreachable.
+/// An in-memory transport that delivers calls to registered endpoints. Any other address is unreachable.
 #[derive(Default)]
 pub(crate) struct MemoryNetwork {
     endpoints: Mutex<BTreeMap<Address, Endpoint>>,
@@ -217,7 +217,7 @@ pub(crate) fn service(number: u8) -> ValidatorService {
     ValidatorService::new(ServiceOptions::default(), identity(), Limits::V1, key(number), Arc::new(Inline))
 }
 
-/// A network with these validators, each at its address.
+/// Creates an in-memory network that runs a validator service for each test key in `validators`.
 pub(crate) fn network(validators: &[u8]) -> Arc<MemoryNetwork> {
     let network = Arc::new(MemoryNetwork::default());
     for number in validators {
@@ -235,7 +235,7 @@ pub(crate) fn pool_with(options: PoolOptions, network: &Arc<MemoryNetwork>) -> V
     ValidatorPool::new(options, transport, compute, identity(), local_key(), Arc::new(SeededEntropy::default()))
 }
 
-/// A pool that has received announcements of these validators.
+/// Creates a validator pool, and announces each of `validators` to it.
 pub(crate) fn pool(network: &Arc<MemoryNetwork>, validators: &[u8]) -> ValidatorPool {
     let pool = pool_with(options(), network);
     validators.iter().for_each(|number| announce(&pool, *number, 1));

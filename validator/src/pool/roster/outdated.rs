@@ -1,4 +1,5 @@
-//! Instances whose binary predates signing policies. They stay healthy, and keep validating all other bundles.
+//! Tracks the validator instances that are too old to support signing policies. They remain healthy, and continue to
+//! validate bundles that use no policies.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +25,8 @@ impl Roster {
         }
     }
 
-    /// The outdated instances to probe now.
+    /// Returns the validator instances that are due to be checked again for signing policy support, and schedules their
+    /// next check.
     pub(in crate::pool) fn due_upgrade_checks(&mut self, now: Instant) -> Vec<Instance> {
         let mut instances = Vec::new();
         for (instance, member) in self.members.iter_mut().filter(|(_, member)| member.is_healthy()) {
@@ -36,7 +38,7 @@ impl Roster {
         instances
     }
 
-    /// The addresses of the usable instances that are outdated.
+    /// Returns the addresses of the usable validator instances that do not support signing policies.
     pub(in crate::pool) fn outdated_addresses(&self, set: &ValidatorSet) -> Vec<Address> {
         let excluded =
             Exclusions { called: &BTreeSet::new(), validators: BTreeSet::new(), standbys: false, outdated: false };
@@ -44,7 +46,8 @@ impl Roster {
         outdated.map(|(instance, _)| instance.address.clone()).collect()
     }
 
-    /// Whether the required certificates can be obtained only with outdated instances.
+    /// Returns whether the required certificates can be obtained only by using instances that do not support signing
+    /// policies.
     pub(in crate::pool) fn needs_outdated_instances(&self, set: &ValidatorSet) -> bool {
         let suffice = |outdated| {
             let excluded =

@@ -1,4 +1,5 @@
-//! Whether the roster can supply the required certificates, and the standby validators that make up for missing ones.
+//! Determines whether enough validators are available for the required certificates, and manages the standby validators
+//! that replace missing ones.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,12 +13,14 @@ use crate::pool::{CertificateSupply, PoolOptions};
 
 /// The longest wait for the next probe of a failed validator while no bundle can be certified.
 const OUTAGE_PROBE_DELAY_MAX: Duration = Duration::from_millis(500);
-/// The longest wait for the next probe of a failed validator while standbys replace it. This is longer than during an
-/// outage, because a validator that passes probes but fails real requests delays bundles when it returns.
+/// The maximum delay before a failed validator is probed again while standby validators cover for it. It exceeds
+/// [`OUTAGE_PROBE_DELAY_MAX`], because a validator that passes probes but fails real requests delays bundles each time
+/// it is put back into use.
 const STANDBY_PROBE_DELAY_MAX: Duration = Duration::from_secs(5);
 
 impl Roster {
-    /// Replaces the standbys. An instance that is also configured or announced remains a regular validator.
+    /// Replaces the list of standby validators. An instance that is also configured or announced remains a regular
+    /// validator.
     pub(in crate::pool) fn set_standbys(&mut self, options: &PoolOptions, standbys: BTreeSet<Instance>, now: Instant) {
         self.members.retain(|instance, member| !member.is_standby() || standbys.contains(instance));
         for instance in standbys {
@@ -27,7 +30,7 @@ impl Roster {
         }
     }
 
-    /// The number of different keys among the usable instances.
+    /// Returns the number of distinct validator keys among the usable instances.
     pub(in crate::pool) fn usable_validators(&self, set: &ValidatorSet, excluded: &Exclusions<'_>) -> usize {
         self.usable_instances(set, excluded).map(|(instance, _)| instance.validator).collect::<BTreeSet<_>>().len()
     }
@@ -53,7 +56,8 @@ impl Roster {
         }
     }
 
-    /// Shortens the back-off of failed validators and silent addresses while they are needed.
+    /// Probes failed validators and unresponsive addresses sooner while the regular validators cannot provide enough
+    /// certificates.
     pub(in crate::pool) fn expedite_probes(&mut self, supply: CertificateSupply, now: Instant) {
         let latest = match supply {
             CertificateSupply::Sufficient => return,
@@ -68,8 +72,8 @@ impl Roster {
         self.configured.values_mut().for_each(|address| address.probe_due = latest.min(address.probe_due));
     }
 
-    /// Returns the idle instances to probe: those that this node relies on and that have served no bundle since the
-    /// previous call. Each instance is returned at most once per interval.
+    /// Returns the validator instances that need a health probe, because this node relies on them and they have served
+    /// no bundle since the previous call. Each instance is returned at most once per [`MEASURE_INTERVAL`].
     pub(in crate::pool) fn due_idle_checks(
         &mut self,
         set: &ValidatorSet,
