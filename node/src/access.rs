@@ -1,4 +1,5 @@
-//! Which role may make which call, and which role must serve it: the two tables of docs/operating/security.md.
+//! Role-based access control for internal calls. It defines the TLS certificate roles that the caller and the server of
+//! each call must have, as documented in docs/operating/security.md.
 //!
 //! The client services (`Ledger`, `Proofs`, HTTP, health) are open to all callers, because every change that they
 //! accept is signed by the parties concerned. `api::visible` decides which data they return on a private ledger.
@@ -12,19 +13,19 @@ use tls::{Peer, Role};
 
 use crate::peers;
 
-/// The role that must serve a call.
+/// The TLS certificate role that a peer must have to serve an outgoing call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ExpectedRole {
     /// The peer must present a node certificate.
     Node,
     /// The peer must present the certificate of the node with this id.
     Member(u64),
-    /// A process that checks bundles: a validator, or a node that validates as well.
+    /// The peer must present a validator or node certificate, because both can validate bundles.
     Validator,
 }
 
 impl ExpectedRole {
-    /// The role that serves this method.
+    /// Returns the certificate role that a peer must have to serve `method`.
     pub(crate) const fn for_method(method: Method) -> Self {
         match method {
             Method::RaftAppend

@@ -3,7 +3,8 @@
 //! An [`Api`] is created before its replica and reports that the node is starting. Servers can therefore listen
 //! immediately, and other nodes can see that this node is starting ([`crate::handshake`]).
 //!
-//! Every request has a deadline. Failures are numbered [`Problem`]s. The result of a transaction is an outcome, never a problem.
+//! Every request has a deadline. A failed request returns a [`Problem`] with an error code. A rejected transaction is
+//! reported as an outcome, not as a failed request.
 
 pub mod admin;
 pub mod backup;
@@ -71,10 +72,12 @@ pub use rates::RateLimitKey;
 pub(crate) use rates::RateMetrics;
 pub use reader::Reader;
 
-/// How long a read may wait for the requested freshness. Longer than an election.
+/// How long a read may wait to reach its requested consistency level. The timeout is long enough to outlast a leader
+/// election.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The gRPC metadata key for the envelope of a request from one member to another member's admin service.
+/// The gRPC metadata key of the header that identifies the sending and receiving nodes in an admin request between
+/// members.
 pub(crate) const ENVELOPE_KEY: &str = "seriatim-envelope-bin";
 
 /// A client for another member's admin service.
@@ -84,7 +87,8 @@ pub(crate) type MemberAdminClient = AdminClient<InterceptedService<Channel, Enve
 pub type MemberStatusSource =
     Box<dyn Fn(NodeId) -> BoxFuture<'static, Result<wire::NodeStatus, Problem>> + Send + Sync>;
 
-/// Adds an envelope to requests.
+/// A gRPC interceptor that adds the envelope (the header that identifies the sending and receiving nodes) to each
+/// request.
 #[derive(Debug, Clone)]
 pub(crate) struct EnvelopeInterceptor(MetadataValue<Binary>);
 
@@ -95,14 +99,14 @@ impl Interceptor for EnvelopeInterceptor {
     }
 }
 
-/// The facts about a node that are available before its replica starts.
+/// A node's identity, addresses and startup options, which are known before its replica starts.
 #[derive(Debug, Clone)]
 pub struct NodeInfo {
     /// The node id.
     pub node: NodeId,
     /// The ledger's name.
     pub cluster_name: String,
-    /// The ledger's identity.
+    /// The ledger's cluster id and Raft group.
     pub identity: LedgerIdentity,
     /// The advertised address of the node's gRPC services.
     pub address: Address,
@@ -142,7 +146,7 @@ struct ApiInner {
     idempotency_keys: IdempotencyKeys,
     rate_limiter: ClientRateLimiter,
     fair_queue: FairQueue,
-    /// Allows one backup at a time, because each keeps a snapshot on disk.
+    /// Limits the node to one backup at a time, because each backup retains a snapshot on disk.
     backup_permits: Arc<Semaphore>,
     backup_reports: diagnostics::BackupReports,
     prover_reports: diagnostics::ProverReports,
@@ -188,17 +192,17 @@ impl Api {
     /// Sets the replica that serves all later requests.
     ///
     /// # Panics
-    /// If called twice: a node starts one replica.
+    /// Panics if called twice, because a node has only one replica.
     pub fn set_replica(&self, replica: Replica) {
         let integrity = replica.integrity().clone();
         assert!(self.0.replica.set(replica).is_ok(), "a node starts one replica");
         integrity.replica_started();
     }
 
-    /// Sets the source from which other members' status is fetched instead of gRPC.
+    /// Replaces gRPC with `source` for fetching other members' status. Simulations use this.
     ///
     /// # Panics
-    /// If called twice.
+    /// Panics if called twice.
     pub fn set_member_status_source(&self, source: MemberStatusSource) {
         assert!(self.0.member_status.set(source).is_ok(), "the member status source is set only once");
     }
@@ -213,7 +217,7 @@ impl Api {
         self.0.stopping.load(Ordering::Acquire)
     }
 
-    /// Returns the facts about the node that are available before its replica starts.
+    /// Returns the node's identity, addresses and startup options, which are known before its replica starts.
     pub fn info(&self) -> &NodeInfo {
         &self.0.info
     }
@@ -241,13 +245,13 @@ impl Api {
         drop(self.0.tasks.spawn(task));
     }
 
-    /// The memory limit for incomplete client messages.
+    /// Returns the limits on the memory that partially received client messages may use.
     pub(crate) fn message_limits(&self) -> &MessageLimits {
         &self.0.message_limits
     }
 
-    /// Returns the number of request pieces waiting in the fair queue, and the number of submissions refused because no
-    /// permits were available.
+    /// Returns the amount of work waiting in the fair queue (in units of one transaction or 4 KiB), and the number of
+    /// submissions that the queue has refused.
     pub(crate) fn fair_queue_metrics(&self) -> (u64, u64) {
         (self.fair_queue().waiting_pieces(), self.fair_queue().refused_submissions().get())
     }
@@ -257,7 +261,7 @@ impl Api {
         self.rate_limiter().metrics()
     }
 
-    /// Removes clients without recent submissions from the rate limits; never returns.
+    /// Periodically removes idle clients from the rate limiter. This function never returns.
     pub async fn evict_idle_clients(self) {
         self.rate_limiter().clone().evict_idle_clients().await;
     }
@@ -267,7 +271,8 @@ impl Api {
         &self.0.rate_limiter
     }
 
-    /// Returns the fair queue that admits clients to the gateway, resized to the gateway's current window.
+    /// Returns the fair queue that admits clients to the gateway, after resizing it to the gateway's current in-flight
+    /// capacity.
     fn fair_queue(&self) -> &FairQueue {
         if let Ok(replica) = self.replica() {
             self.0.fair_queue.resize(replica.gateway().window());
@@ -279,7 +284,8 @@ impl Api {
         &self.0.channels
     }
 
-    /// Connects to another member's admin service. The client adds the required envelope to every request.
+    /// Connects to another member's admin service. The client adds a header that identifies both nodes to every
+    /// request.
     pub(crate) async fn member_admin_client(&self, node: NodeId) -> Result<MemberAdminClient, Problem> {
         let unreachable = |reason: String| Problem::new(ProblemKind::Unreachable, format!("node {node}: {reason}"));
         let peers = self.replica()?.peers();
@@ -299,7 +305,8 @@ impl Api {
         }
         let response = self.member_admin_client(node).await?.get_status(wire::GetStatusRequest {}).await;
         let status = response.map_err(|status| Problem::from(&status))?.into_inner();
-        // Older binaries respond even to a request that is addressed to another node.
+        // Check the responder's node id, because older binaries respond even to a request that is addressed to another
+        // node.
         if status.node != node {
             return Err(Problem::new(
                 ProblemKind::Unreachable,

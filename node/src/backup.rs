@@ -1,12 +1,12 @@
-//! Backups on disk: written from a node's stream, verified without a node, and restored as the first node of a new cluster.
+//! Writes backups to disk from a node's stream, verifies them offline, and restores them as the first node of a new
+//! cluster.
 //!
 //! A backup is a directory. `files/` holds a snapshot of the ledger's tables, and `manifest.json` describes it. The manifest is
 //! written last, after everything else is durable, so a directory without one is not a complete backup.
 //!
-//! Invariants: nothing is written into a directory that is not empty. Every byte is checked against the manifest, and every
-//! table against its own checksums. A state is
-//! valid only if its unspent outputs add up to its head, and this head is the manifest's. A data directory is usable only once
-//! all of it is durable.
+//! Invariants: a target directory must be empty. Every byte is checked against the manifest, and every table against
+//! its own checksums. A state is valid only if its unspent outputs match the digest in its head, and that head matches
+//! the manifest. A data directory is usable only once all of it is durable.
 //!
 //! Deliberately absent: the transfer of a backup (see [`crate::api::backup`] and gRPC).
 

@@ -30,17 +30,18 @@ use tokio::time::Instant;
 /// The maximum deviation of log time from the median of all clocks, in milliseconds. Synchronised clocks differ by
 /// less.
 const DEVIATION_MAX_MS: i64 = 1_000;
-/// A clock reading counts for this long after it was received.
+/// How long a reading of a peer's clock stays valid after it is received.
 const SAMPLE_LIFETIME: Duration = Duration::from_secs(60);
-/// The clock reading in a slower response is too imprecise and is discarded.
+/// The longest round trip that gives a usable clock reading. Readings from slower responses are too imprecise and are
+/// discarded.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(2);
 const TIME_BYTES: usize = 8;
 const DAY_MS: u64 = 86_400_000;
-/// The largest jump in log time that a single voter accepts without confirmation, in milliseconds. It is longer than a
-/// ledger is usually idle.
+/// The largest jump in log time that a single voter accepts without an operator's confirmation, in milliseconds. The
+/// limit exceeds a ledger's usual idle periods.
 const LEAP_MS_MAX: u64 = 28 * DAY_MS;
 
-/// A lone voter's clock is too far ahead of log time.
+/// The error for a single-voter cluster whose clock has jumped too far ahead of log time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the only voter's clock shows {day}, which is {days} days after the ledger's last batch, and log time can never \
@@ -52,7 +53,7 @@ pub struct ClockLeap {
     days: u64,
 }
 
-/// The date in UTC, as `--accept-clock` takes it.
+/// Formats a Unix time as a UTC date (`YYYY-MM-DD`), which is the format of `--accept-clock`.
 #[must_use]
 pub fn day(unix_millis: u64) -> String {
     // Clamp to the last second of the year 9999, which is the limit of the format.
@@ -67,15 +68,15 @@ pub struct Clocks {
     peer_samples: Mutex<BTreeMap<NodeId, ClockSample>>,
     /// The Raft status, which lists the current members. Unset until the node participates in consensus.
     status: OnceLock<watch::Receiver<Status>>,
-    /// Whether the warning about this clock has been logged.
+    /// Whether this node has already logged the warning that its clock deviates from the other nodes' clocks.
     has_warned: AtomicBool,
-    /// The last clock reading that this process accepted, so that a long idle period while the node is running needs no
-    /// operator confirmation.
+    /// The last local clock reading that passed the check for clock jumps. Jumps are measured against this reading, so
+    /// that a long idle period on a running node is not mistaken for a jump.
     last_accepted: Mutex<Option<ClockSample>>,
     accepted_day_ms: Option<u64>,
 }
 
-/// Another node's time when its response arrived.
+/// A reading of a node's wall clock, with the local monotonic time at which it was received.
 #[derive(Debug, Clone, Copy)]
 struct ClockSample {
     unix_millis: u64,
@@ -95,7 +96,7 @@ fn millis(time: Duration) -> i64 {
 }
 
 impl Clocks {
-    /// Starts with this node's clock alone.
+    /// Creates the clock tracker from the local clock, with no readings from peers yet.
     #[must_use]
     pub fn new(local: Arc<dyn Clock>) -> Self {
         Self {
@@ -108,14 +109,15 @@ impl Clocks {
         }
     }
 
-    /// Allows a single voter's clock to jump to the given day (its first millisecond), or to the day before or after.
+    /// Sets the current date as confirmed by an operator, in Unix milliseconds. A single-voter cluster then accepts a
+    /// clock jump to within one day of that date.
     #[must_use]
     pub fn with_accepted_day(self, accepted_day_ms: Option<u64>) -> Self {
         Self { accepted_day_ms, ..self }
     }
 
-    /// Returns the timestamp for the entry after `head`, or `None` if a single voter has not yet applied its log and so
-    /// does not know log time.
+    /// Returns the timestamp for the log entry after `head`. Returns `None` if this node is the only voter and has not
+    /// applied its log yet, so the current log time is unknown.
     ///
     /// # Errors
     /// Fails if this node is the only voter and its clock has jumped too far ahead.
@@ -159,7 +161,8 @@ impl Clocks {
         [response.as_ref(), &self.local_clock.unix_millis().to_be_bytes()].concat().into()
     }
 
-    /// Removes the appended time from the response to a call made at `sent_at`, and records it.
+    /// Strips the peer's appended clock reading from `response`, and records the reading. `sent_at` is the time at
+    /// which the call was made.
     fn record_time(&self, from: NodeId, sent_at: Instant, mut response: Bytes) -> Result<Bytes, CallError> {
         let time = response.len().checked_sub(TIME_BYTES).map(|end| response.split_off(end));
         let time = time.and_then(|time| <[u8; TIME_BYTES]>::try_from(time.as_ref()).ok());
@@ -183,7 +186,7 @@ impl Clocks {
     }
 }
 
-/// Log time: this node's clock, limited to [`DEVIATION_MAX_MS`] around the median.
+/// Provides log time, which is this node's clock clamped to within [`DEVIATION_MAX_MS`] of the cluster's median.
 impl Clock for Clocks {
     fn unix_millis(&self) -> u64 {
         let ahead = if is_injected(InjectedBug::SingleClockTrusted) { 0 } else { self.ahead_ms() };
@@ -201,7 +204,7 @@ impl Clock for Clocks {
     }
 }
 
-/// Whether responses to this method carry the time.
+/// Whether responses to this RPC method have the responder's clock reading appended.
 pub(crate) const fn carries_time(method: Method) -> bool {
     matches!(method, Method::RaftVote | Method::RaftAppend)
 }
@@ -320,7 +323,7 @@ mod tests {
         tokio::time::advance(Duration::from_secs(5)).await;
         clock.0.store(NOON + DAY, Ordering::Relaxed);
         assert_eq!(clocks.unix_millis(), NOON + 5_000 + 1_000);
-        // without recent readings, a node has only its own clock
+        // Once the peers' readings expire, the node falls back on its own clock.
         tokio::time::advance(SAMPLE_LIFETIME).await;
         assert_eq!(clocks.unix_millis(), NOON + DAY);
     }

@@ -1,7 +1,7 @@
 //! The settings of nodes and validators.
 //!
-//! [`service::settings`] reads them into [`NodeSettings`] or [`ValidatorSettings`], where every value is optional. The roles take a
-//! complete [`NodeConfig`] or [`ValidatorConfig`].
+//! [`service::settings`] reads the settings into [`NodeSettings`] or [`ValidatorSettings`], where every value is
+//! optional. Validating them and applying defaults gives a [`NodeConfig`] or [`ValidatorConfig`].
 
 use std::net::SocketAddr;
 use std::num::{NonZeroU32, NonZeroU64};
@@ -25,7 +25,7 @@ use crate::integrity::ScrubOptions;
 use crate::round_trips::RTT_MS_MAX;
 
 service::settings! {
-    /// Settings of a node, as far as they are given.
+    /// A node's settings from flags, environment variables or a file, before defaults are applied.
     NodeSettings {
         /// Node id, 1 or higher. Never reuse an id, even after the node has lost its disk
         #[arg(long, env = "SERIATIM_ID", value_name = "ID")]
@@ -175,7 +175,7 @@ service::settings! {
 }
 
 service::settings! {
-    /// Settings of a validator, as far as they are given.
+    /// A validator's settings from flags, environment variables or a file, before defaults are applied.
     ValidatorSettings {
         /// The ledger's name
         #[arg(long, env = "SERIATIM_CLUSTER", value_name = "NAME")]
@@ -246,29 +246,29 @@ pub struct NodeConfig {
     pub members: MemberList,
     /// Whether this node may form the cluster.
     pub initialize: bool,
-    /// Whether `initialize` is off only because `--initialize-until` has passed.
+    /// Whether the `--initialize` flag was given but is ignored, because the `--initialize-until` time has passed.
     pub has_initialize_expired: bool,
-    /// Validators that do not announce themselves.
+    /// The addresses of statically configured validators, which do not announce themselves to the node.
     pub validators: AddressList,
     /// The size of the largest bundle that the node validates itself even when validators are available.
     pub local_validation_bytes: usize,
     /// The file with the node's private key.
     pub key_file: PathBuf,
-    /// The value of `--accept-lost`, which names lost state that the node may start without.
+    /// The value of `--accept-lost`. If it is `key`, the node replaces a lost key file instead of refusing to start.
     pub accept_lost: Option<String>,
     /// Certificate files; `None` leaves connections unsecured.
     pub tls: Option<Files>,
-    /// The shortest time without a leader after which the node starts an election; the longest is 1.23 times that.
+    /// The minimum election timeout. The actual timeout is randomised up to 1.23 times this value.
     pub election_timeout: Option<Duration>,
     /// The longest expected round trip between two nodes.
     pub rtt_max: Option<Duration>,
-    /// The nodes that should lead, best first.
+    /// The ids of the preferred leaders, highest priority first.
     pub preferred_leaders: Vec<u64>,
-    /// The log is compacted when it is larger than this, in bytes.
+    /// The size of the Raft log that triggers compaction, in bytes.
     pub log_bytes_max: Option<u64>,
-    /// The cache, threads and write limit of the tables.
+    /// The database's block cache size, background thread count and write rate limit.
     pub tables: KvOptions,
-    /// The memory limit of the history filter.
+    /// The memory limit, in bytes, of the filter that detects new ids without a disk read.
     pub filter_bytes: usize,
     /// The number of changed rows that triggers a flush.
     pub flush_rows: usize,
@@ -280,11 +280,12 @@ pub struct NodeConfig {
     pub client_rate: Option<ClientRate>,
     /// Threads for parallel work; 0 means one per core.
     pub compute_threads: usize,
-    /// The day (its first millisecond) to which a single voter's clock may jump, from `--accept-clock`.
+    /// The date from `--accept-clock`, as Unix milliseconds at midnight UTC. A single-voter cluster accepts a clock
+    /// jump to this date.
     pub accepted_day_ms: Option<u64>,
-    /// Whether the operator says that the ledger has governors.
+    /// Whether the node assumes that the ledger has governors, as set by `--governed`.
     pub expects_governors: bool,
-    /// The hash of a state that the operator allows the node to accept without a co-signature.
+    /// The state hash from `--accept-state`. The node accepts a snapshot with this hash even without a co-signature.
     pub accepted_state: Option<ledger::Hash>,
     /// Milliseconds added to this node's clock, for tests; 0 in production.
     pub clock_offset_ms: i64,
@@ -311,7 +312,8 @@ pub struct ValidatorConfig {
     pub nodes: AddressList,
     /// The file with the validator's private key.
     pub key_file: PathBuf,
-    /// The value of `--accept-lost`, which names lost state that the validator may start without.
+    /// The value of `--accept-lost`. If it is `key`, the validator replaces a lost key file instead of refusing to
+    /// start.
     pub accept_lost: Option<String>,
     /// Certificate files; `None` leaves connections unsecured.
     pub tls: Option<Files>,
@@ -387,8 +389,8 @@ impl TryFrom<NodeSettings> for NodeConfig {
     }
 }
 
-/// Whether the `--initialize-until` time has passed. An empty value means no limit, because deployment templates pass
-/// unset variables that way.
+/// Whether the `--initialize-until` time has passed. An empty value means no limit, because deployment templates expand
+/// unset variables to empty strings.
 fn has_deadline_passed(until: &str) -> Result<bool, ConfigFault> {
     if until.trim().is_empty() {
         return Ok(false);
@@ -463,7 +465,7 @@ fn parse_state_hash(text: &str) -> Result<ledger::Hash, ConfigFault> {
     })
 }
 
-/// The first millisecond of a day in UTC.
+/// Parses a `YYYY-MM-DD` date into Unix milliseconds at midnight UTC.
 fn parse_day_ms(day: &str) -> Result<u64, ConfigFault> {
     let time = humantime::parse_rfc3339(&format!("{}T00:00:00Z", day.trim())).ok();
     let millis = time.and_then(|time| u64::try_from(time.duration_since(std::time::UNIX_EPOCH).ok()?.as_millis()).ok());

@@ -1,12 +1,13 @@
-//! Monitors the connectivity that a node needs in order to settle: to the leader, and to enough validators.
+//! Monitors whether a node can reach the leader and enough validators to settle transactions.
 //!
-//! Heartbeats show only that the leader can connect to this node. So every node probes the other members once a second, and keeps
-//! the results in [`links`]. While the leader does not respond, [`relay`] sends writes and linearizable reads through a member
-//! that reaches it. The members that respond are also the standby validators of this node's pool. If neither helps, [`detector`]
-//! decides whether the node fails readiness or only warns.
+//! Heartbeats show only that the leader can connect to this node, not the reverse. Every node therefore probes the
+//! other members once a second, and stores the results in [`links`]. While the leader is unreachable, [`relay`] sends
+//! writes and linearizable reads through a member that can reach it. Reachable members also act as this node's standby
+//! validators. If the node still cannot settle, [`detector`] decides whether it fails readiness or only warns.
 //!
-//! Probes need no client traffic and write nothing to the log. A node of release 0.3.0 responds to them without a report, so it is
-//! never chosen as a relay. It can be the leader behind a relay, and a standby validator.
+//! Probes need no client traffic and write nothing to the log. A node running release 0.3.0 does not report which
+//! members it can reach, so it is never chosen as a relay. It can still receive relayed calls as the leader, and act as
+//! a standby validator.
 
 mod links;
 mod relay;
@@ -40,12 +41,13 @@ pub(crate) use self::detector::{ConnectivityFault, ConnectivityFaults, FaultImpa
 /// The prefix of a [`ConnectivityRequest`] and of its response.
 pub(crate) const CONNECTIVITY_PREFIX: MessagePrefix = MessagePrefix(b"\xffpaths\xff\x01");
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// The timeout of a probe, unless the timers allow for very long round trips.
+/// The minimum timeout of a connectivity probe. The timeout is longer if the configured round-trip time is very long.
 const PROBE_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
 #[derive(Debug, BorshSerialize, BorshDeserialize)]
 pub(crate) enum ConnectivityRequest {
-    /// Asks for a [`ConnectivityReport`]. It includes the sender's own state, for a receiver that cannot connect to any peer.
+    /// Requests a [`ConnectivityReport`]. Also reports whether the sender can settle transactions, because the receiver
+    /// may be unable to send probes of its own.
     Probe {
         can_settle: bool,
     },
@@ -90,7 +92,7 @@ impl Connectivity {
         members.voters.keys().filter(|node| !links.is_down(**node)).count() * 2 > members.voters.len()
     }
 
-    /// For how long a member's response to this node's probes is overdue.
+    /// Returns how long a member has been failing to respond to this node's probes.
     pub(crate) fn unreachable_for(&self, node: NodeId) -> Duration {
         self.0.links.borrow().time_since_response(node).saturating_sub(PROBE_INTERVAL)
     }
@@ -152,7 +154,7 @@ impl ConnectivityMonitor {
             self.round_trips.retain(&members);
             self.connectivity.0.links.send_modify(|links| links.retain(&members));
             for (node, address) in members.all().filter(|(node, _)| *node != self.sequencer.id()) {
-                // not awaited, so that an unresponsive member delays no other probe
+                // Run each probe in its own task, so that an unresponsive member does not delay the other probes.
                 drop(seams::tasks::spawn(self.clone().probe(node, address.clone())));
             }
             sleep(PROBE_INTERVAL).await;
@@ -180,7 +182,8 @@ impl ConnectivityMonitor {
         }
     }
 
-    /// Samples connectivity to the leader and the validators. Returns `None` if this node is not expected to settle.
+    /// Samples connectivity to the leader and the validators. Returns `None` if this node is not a voter, or the ledger
+    /// awaits its governors' approval.
     fn sample(&self) -> Option<ConnectivitySample> {
         let (sequencer, configuration) = (&self.sequencer, self.state.configuration());
         self.pool.set_standbys(self.standby_validators(configuration.nodes));
@@ -198,7 +201,7 @@ impl ConnectivityMonitor {
         })
     }
 
-    /// The keys and addresses of the other members, except those that do not respond.
+    /// Returns the keys and addresses of the other reachable members, which can act as standby validators.
     fn standby_validators(&self, keys: impl IntoIterator<Item = (NodeId, Party)>) -> Vec<(Party, Address)> {
         if is_injected(InjectedBug::NoPeerCertificates) {
             return Vec::new();

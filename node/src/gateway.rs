@@ -52,32 +52,34 @@ pub use forward::{ConfigureFault, ForwardRequest, ForwardResponse};
 pub(crate) use forward::{attest, commit_update, configure, lock_settings, misstates_members, serve as serve_forward};
 pub use waiting::BundleWaiters;
 
-/// A queue through the gateway. The lanes do not block each other, so a few submissions in the light lane do not wait behind many
-/// in the bulk lane.
+/// One of the gateway's two independent submission queues. Having two prevents low-volume clients from waiting behind
+/// bulk traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lane {
-    /// For clients that send little and wait for each response, while the bulk lane is busy.
+    /// The low-latency queue. While the bulk queue is busy, it serves clients that send little and wait for each
+    /// response.
     Light,
-    /// For all other submissions.
+    /// The default queue, which carries high-volume traffic.
     Bulk,
 }
 
 /// The rate at which one client may submit to one node, in transactions. A transaction above 4 KiB counts as several.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClientRate {
-    /// Sustained rate per second.
+    /// The maximum sustained rate, in transactions per second.
     pub per_second_max: NonZeroU32,
     /// The largest burst allowed after an idle period.
     pub burst_max: NonZeroU32,
 }
 
-/// Number of traces that stay open until their batch is attested. Further traces end without the attestation.
+/// The maximum number of tracing spans that may wait concurrently for their batch to be attested. Beyond this limit,
+/// traces omit the attestation span.
 const AWAITED_ATTESTATIONS_MAX: usize = 1_024;
 
-/// How often the window is adjusted to the measured round trips and the busy validators.
+/// How often the in-flight limits are recomputed from the round-trip times and the number of busy validators.
 const WINDOW_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Delays submissions, so that a benchmark measures the latencies of a model. Never set in production.
+/// Adds artificial delays to submissions, so that a benchmark can simulate a slower ledger. Never used in production.
 pub trait SubmissionDelays: fmt::Debug + Send + Sync {
     /// Returns the time at which to admit transactions that arrive now.
     fn admission_time(&self, members: &[Bytes]) -> Instant;
@@ -90,20 +92,21 @@ pub struct GatewayOptions {
     pub queued_transactions_max: usize,
     /// The maximum total size of the admitted transactions that are awaiting an outcome.
     pub queued_bytes_max: usize,
-    /// The number of bundles in flight per lane when there are few validators: one is validated while another is
-    /// sequenced. With more validators, each validator may have a bundle while one more is sequenced.
+    /// The base limit on in-flight bundles per submission queue, which lets one bundle be validated while another is
+    /// sequenced. With more validators, the limit rises to one bundle per validator plus one.
     pub bundles_in_flight: usize,
-    /// Upper limit of bundles in flight per lane.
+    /// The hard limit on in-flight bundles per submission queue.
     pub bundles_in_flight_max: usize,
-    /// A bundle is closed at this many transactions.
+    /// The maximum number of transactions in a bundle.
     pub bundle_transactions_max: usize,
-    /// A bundle is closed at this many bytes, including its [`PolicyWork`].
+    /// The maximum size of a bundle in bytes. The cost of checking signing policies ([`PolicyWork`]) is counted as
+    /// extra bytes.
     pub bundle_bytes_max: usize,
-    /// How long one forwarding attempt may make no progress. The leader responds within half of this time.
+    /// How long an attempt to forward a bundle to the leader may stall. The leader responds within half of this time.
     pub forward_timeout: Duration,
-    /// Pause between two attempts.
+    /// The delay between attempts to certify a bundle or forward it to the leader.
     pub retry_pause: Duration,
-    /// The retry time sent to clients that are refused.
+    /// The retry delay suggested to clients when the gateway is full.
     pub retry_after: Duration,
     /// The rate that one client may submit at; `None` for no limit.
     pub client_rate: Option<ClientRate>,
@@ -112,8 +115,8 @@ pub struct GatewayOptions {
 }
 
 impl Default for GatewayOptions {
-    /// The defaults were measured within one region, where more than two bundles in flight, or bundles of 2 MiB,
-    /// brought no gain.
+    /// Returns defaults that were tuned within one region, where neither more than two bundles in flight nor 2 MiB
+    /// bundles improved performance.
     fn default() -> Self {
         Self {
             queued_transactions_max: 16_384,
@@ -137,11 +140,11 @@ pub enum Refusal {
     /// The gateway is full.
     #[error("{queued} transactions are waiting; the limit is {queued_max}")]
     Overloaded {
-        /// Transactions in the gateway.
+        /// The number of transactions queued in the gateway, including the refused submission.
         queued: usize,
-        /// The number of transactions that may wait.
+        /// The maximum number of transactions that the gateway queues.
         queued_max: usize,
-        /// When to retry.
+        /// How long the client should wait before retrying.
         retry_after: Duration,
     },
     /// The submission is invalid.
@@ -158,13 +161,13 @@ pub enum Refusal {
 /// Counters since the gateway started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct GatewayMetrics {
-    /// Transactions that passed admission.
+    /// The number of transactions that the gateway admitted.
     pub admitted: u64,
     /// Transactions refused because the gateway was full.
     pub overloaded: u64,
-    /// Bundles that were closed for validation.
+    /// The number of bundles that the gateway built and sent for validation.
     pub bundles: u64,
-    /// Forwarding attempts after the first one of each bundle.
+    /// The number of times that forwarding a bundle to the leader was retried.
     pub repeated_forwards: u64,
     /// Bundles certified again because the validator set changed.
     pub recertified: u64,
@@ -174,7 +177,8 @@ pub struct GatewayMetrics {
     pub rejected: u64,
     /// Transactions whose outcome was reported as unknown.
     pub unknown: u64,
-    /// Transactions reported as unknown because a signing policy did not authorise them. Not included in `unknown`.
+    /// The number of transactions whose outcome was reported as unknown because a signing policy did not authorise
+    /// them. They are not counted with the other unknown outcomes.
     pub unauthorised: u64,
 }
 
@@ -200,9 +204,9 @@ pub struct GatewayDependencies {
     pub state: Arc<LedgerState>,
     /// The pool of validators.
     pub pool: ValidatorPool,
-    /// Carries calls to the cluster's other processes.
+    /// The transport for RPCs to the cluster's other processes.
     pub transport: Arc<dyn Transport>,
-    /// Runs work that may read the disk.
+    /// The thread pool for blocking work, such as disk reads.
     pub compute: Arc<dyn Compute>,
     /// The source of log time, used on the leader.
     pub clocks: Arc<Clocks>,
@@ -212,12 +216,12 @@ pub struct GatewayDependencies {
     pub attestations: watch::Receiver<u64>,
     /// The metrics that the gateway shares with the state machine.
     pub metrics: Arc<TransactionMetrics>,
-    /// Held by the leader while it proposes a signed change or changes the membership. The two must not be reordered,
-    /// because replicas stop if they see members that the governors have not signed.
+    /// The lock that serialises governor-signed changes and membership changes on the leader. Their order matters,
+    /// because replicas stop if they see members that the governors have not approved.
     pub settings_lock: Arc<tokio::sync::Mutex<()>>,
-    /// Holds back bundles on a restored node while a conflicting restore may exist.
+    /// Stops a restored node from proposing bundles while a conflicting restore of the same ledger may exist.
     pub restore_guard: RestoreGuard,
-    /// The measured round-trip times, which determine the size of the window.
+    /// The measured round-trip times to the other members, which determine how many bundles may be in flight.
     pub round_trips: RoundTrips,
     /// Tracks the bundles that are being delivered to the log.
     pub deliveries: Deliveries,
@@ -240,7 +244,7 @@ struct GatewayInner {
     in_flight: [Arc<InFlight>; 2],
     linger: BundleLinger,
     window: watch::Sender<Window>,
-    /// Limits the tasks that wait for an attestation only to record it in a trace.
+    /// Limits the number of tasks that wait for a batch's attestation in order to record a tracing span.
     awaited_attestations: Arc<Semaphore>,
 }
 
@@ -259,7 +263,8 @@ struct PendingSubmission {
     reply: oneshot::Sender<Vec<Decision>>,
     /// The trace span, which stays open until the response is sent.
     span: Span,
-    /// Held until the response is sent, so that a client that disconnects does not free permits that are still in use.
+    /// The admission permits. They are held until the response is sent, even if the client disconnects, because the
+    /// submission still uses capacity.
     _permits: Option<GatewayPermits>,
 }
 
@@ -269,7 +274,8 @@ impl PendingSubmission {
     }
 }
 
-/// Sends a submission to its lane at `due`. If the gateway has stopped by then, dropping `reply` informs the caller.
+/// Enqueues a submission at the given time. If the gateway has stopped by then, the submitter's reply channel is
+/// closed.
 fn send_at(due: Instant, pending: PendingSubmission, lane: mpsc::UnboundedSender<PendingSubmission>) {
     drop(seams::tasks::spawn(async move {
         sleep_until(due).await;
@@ -278,10 +284,11 @@ fn send_at(due: Instant, pending: PendingSubmission, lane: mpsc::UnboundedSender
 }
 
 impl Gateway {
-    /// Starts the gateway's tasks in the caller's task group. The state machine notifies `waiting` of applied bundles.
+    /// Starts the gateway's tasks in the caller's task group. The state machine reports applied bundles through the
+    /// given [`BundleWaiters`].
     #[must_use]
     pub fn start(options: GatewayOptions, dependencies: GatewayDependencies, waiting: Arc<BundleWaiters>) -> Self {
-        // unbounded, because the counters below limit both channels by number and by bytes
+        // The channels can be unbounded, because admission limits the number and total size of queued transactions.
         let (light, light_arrivals) = mpsc::unbounded_channel();
         let (bulk, bulk_arrivals) = mpsc::unbounded_channel();
         let in_flight = [Arc::<InFlight>::default(), Arc::<InFlight>::default()];
@@ -307,7 +314,8 @@ impl Gateway {
         gateway
     }
 
-    /// Adjusts the window as round-trip times, validator load and leadership change, until the sequencer stops.
+    /// Adjusts the in-flight limits as round-trip times, validator load and leadership change, until the sequencer
+    /// stops.
     async fn adjust_window(self) {
         let GatewayInner { dependencies, options, window, linger, .. } = &*self.0;
         let (mut leadership, mut delay_at_last_reset) = (dependencies.sequencer.watch_leadership(), Duration::ZERO);
@@ -315,7 +323,7 @@ impl Gateway {
         while !matches!(timeout(WINDOW_INTERVAL, leadership.changed()).await, Ok(Err(_))) {
             let delay = dependencies.round_trips.commit_delay(&dependencies.sequencer.status());
             let capacity = dependencies.pool.capacity(&dependencies.state.configuration().validators);
-            // the count falls gradually, because one sample may catch the validators between two bundles
+            // Lower the count of busy validators gradually, because a sample may fall in the pause between two bundles.
             busy = (capacity.concurrent - capacity.idle).max(busy.saturating_sub(1));
             window.send_replace(Window::for_delay(delay, options).with_busy_validators(busy, options));
             if delay.abs_diff(delay_at_last_reset) > crate::round_trips::SAME_REGION_RTT_MAX {
@@ -329,8 +337,8 @@ impl Gateway {
         *self.0.window.borrow()
     }
 
-    /// Admits one transaction or an atomic group, given as canonical bytes. The decisions arrive in the order of
-    /// `members`, by the deadline at the latest. `span` and `permits` are held until then.
+    /// Admits one transaction or an atomic group, given as canonical bytes. The returned channel yields each
+    /// transaction's result, in order, by the deadline. `span` and `permits` are held until then.
     ///
     /// # Errors
     /// Fails if the submission is not admitted, in which case it has no effect.
@@ -429,7 +437,7 @@ impl Gateway {
         self.0.queued_bytes.load(Ordering::Acquire)
     }
 
-    /// Bundles in flight by lane: light, bulk.
+    /// Returns the number of in-flight bundles for each submission queue, labelled `light` and `bulk`.
     pub fn bundles_in_flight(&self) -> [(&'static str, usize); 2] {
         let [light, bulk] = &self.0.in_flight;
         [("light", light.count()), ("bulk", bulk.count())]

@@ -45,15 +45,17 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// send batches.
 pub(crate) const STREAMS_MAX: u32 = 1_024;
 const _: () = assert!(SUBSCRIPTIONS_PER_CONNECTION_MAX < STREAMS_MAX, "subscriptions leave streams for calls");
-/// The maximum number of calls per connection that a client may cancel before the server accepts them. More is treated
-/// as an attack (CVE-2023-44487), and the connection is closed. The limit is high because a node that stalled for a few
-/// seconds finds many cancelled heartbeats from its leader, and must not lose a snapshot on the same connection.
+/// The maximum number of calls per connection that a client may cancel before the server accepts them. Exceeding it
+/// closes the connection, to prevent rapid reset attacks (CVE-2023-44487).
+///
+/// The limit is high because cancelled heartbeats accumulate while a node is stalled, and closing the leader's
+/// connection could abort a snapshot transfer.
 const ABANDONED_CALLS_MAX: usize = 2_048;
 /// Length of the HTTP/2 preface, with which every connection begins, in bytes (RFC 9113, section 3.4).
 pub(crate) const PREFACE_BYTES: usize = 24;
 /// How often the node's health is reported to grpc.health.v1.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(250);
-/// The name of the clients' service in grpc.health.v1.
+/// The name under which the `Ledger` service is reported in `grpc.health.v1`.
 const LEDGER_SERVICE: &str = "seriatim.v1.Ledger";
 
 /// The gRPC services of a node.
@@ -88,7 +90,7 @@ pub fn node_routes(api: &Api) -> anyhow::Result<Routes> {
         .add_service(InternalServer::grpc_service(Arc::new(api.clone())))
         .add_service(health)
         .add_service(reflection().build_v1()?)
-        // the official Python and Java clients use this version
+        // Also serve `v1alpha` reflection, which the official Python and Java clients use.
         .add_service(reflection().build_v1alpha()?);
     Ok(routes.routes())
 }
@@ -99,13 +101,13 @@ fn operators_only(request: Request<()>) -> Result<Request<()>, Status> {
     Ok(request)
 }
 
-/// The clients' service, for callers in the same process.
+/// Returns the `Ledger` gRPC service, which can also be called directly within the process.
 #[must_use]
 pub fn ledger_service(api: &Api) -> impl Ledger + use<> {
     ledger::LedgerService::new(api.clone())
 }
 
-/// The service of provers and auditors, for callers in the same process.
+/// Returns the `Proofs` gRPC service for provers and auditors, which can also be called directly within the process.
 #[must_use]
 pub fn proofs_service(api: &Api) -> impl Proofs + use<> {
     proofs::ProofsService::new(api.clone())
@@ -123,7 +125,7 @@ pub fn validator_routes(service: Arc<dyn Service>) -> Routes {
 /// Serves connections until `stop` resolves, then finishes the running calls.
 ///
 /// # Errors
-/// If the server cannot be set up.
+/// Fails if the server cannot be set up.
 pub async fn serve(
     connections: LimitedListener,
     routes: Routes,

@@ -1,8 +1,8 @@
 //! The handshake that nodes exchange through [`Method::Status`] before they are members of a cluster.
 //!
 //! A node with an empty disk uses handshakes to learn whether the cluster already knows it. If so, its disk was lost,
-//! and voting again under its old id could lose acknowledged transactions. Any caller may request a handshake, so it
-//! has no envelope.
+//! and voting again under its old id could lose acknowledged transactions. Any caller may request a handshake, so the
+//! request omits the usual envelope that identifies the sender and receiver.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,13 +1,17 @@
-//! Nodes compare and sign heads. This reveals a divergence at the batch where it happens, and gives receipts several signatures.
+//! Exchanges signed heads between nodes, to detect a divergence at the batch where it happens and to collect signatures
+//! for receipts.
 //!
-//! In each round, a node sends its newest head and its signature to every peer. A peer responds with its own signed
-//! head for the same batch. From protocol 6, a peer that does not have that batch responds with its newest head, and
-//! both nodes report how many batches their log has produced. From protocol 11, they also compare their signing
-//! policies. Rounds continue while the ledger is idle. A node stops if a majority of the voters contradict it. If only
-//! a minority do, the node serves clients as long as a majority confirms its head.
+//! In each exchange (round), a node sends its newest signed head to every peer, and each peer responds with its own
+//! signed head for the same batch. Exchanges continue while the ledger is idle.
 //!
-//! A round publishes its head as soon as [enough members](collection) have signed, and still compares late responses. A
-//! receipt request starts its own round without waiting for the rounds in flight.
+//! From protocol 6, a peer that does not have that batch responds with its newest head, and both nodes report how many
+//! batches their log has produced. From protocol 11, they also compare their signing policies.
+//!
+//! A node stops if a majority of the voters contradict it. If only a minority do, the node serves clients as long as a
+//! majority confirms its head.
+//!
+//! A head is published as soon as [enough members](collection) have signed it, and later responses are still compared.
+//! A receipt request starts a new head exchange without waiting for those in flight.
 
 mod collection;
 mod statements;
@@ -39,15 +43,15 @@ use self::statements::{Statement, StatementCaches};
 use crate::peers::Peers;
 use crate::round_trips::RoundTrips;
 
-/// Time between two rounds while the ledger changes.
+/// The interval between exchanges of signed heads while new batches are being committed.
 pub const ROUND_INTERVAL: Duration = Duration::from_millis(200);
-/// Time between two rounds while the ledger is idle.
+/// The interval between exchanges of signed heads while the ledger is idle.
 const IDLE_INTERVAL: Duration = Duration::from_secs(3);
-/// Shortest time between the starts of two overlapping rounds, which bounds their number.
+/// The minimum time between the starts of two overlapping head exchanges, which limits how many run concurrently.
 const ROUND_SPACING: Duration = Duration::from_millis(10);
 /// How long a lagging peer may take to reach the requested batch.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
-/// The number of rounds whose signed heads are retained for receipts.
+/// The maximum number of signed heads that are retained for receipts.
 const SIGNED_HEADS_MAX: usize = 64;
 
 /// A node's signed head for one batch.
@@ -78,7 +82,7 @@ struct ReplicaProgress {
     policies: Option<PolicyCheckpoint>,
 }
 
-/// The result of one round of head comparison.
+/// The result of comparing this node's head with its peers' heads.
 struct RoundResult {
     voters: BTreeMap<u64, Address>,
     /// The nodes whose responses agreed with this replica.
@@ -87,8 +91,8 @@ struct RoundResult {
 }
 
 impl HeadStatement {
-    /// Encodes the statement and, optionally, the progress. Binaries older than protocol 6 refuse a statement with
-    /// trailing bytes.
+    /// Encodes the signed head, followed by the replica's progress if given. The progress is optional because binaries
+    /// older than protocol 6 refuse trailing bytes.
     fn encode(&self, progress: Option<ReplicaProgress>) -> Bytes {
         let policies = progress.and_then(|it| it.policies).as_ref().map(canonical_bytes).unwrap_or_default();
         [canonical_bytes(self), progress.as_ref().map(canonical_bytes).unwrap_or_default(), policies].concat().into()
@@ -121,7 +125,7 @@ impl ReplicaProgress {
     }
 }
 
-/// Exchanges heads with the other nodes and keeps the signed ones.
+/// Exchanges heads with the other nodes, and retains the co-signed heads for receipts.
 #[derive(Debug)]
 pub struct HeadExchange {
     key: SigningKey,
@@ -132,18 +136,19 @@ pub struct HeadExchange {
     signed_heads: Mutex<VecDeque<SignedHead>>,
     statements: StatementCaches,
     round_trips: RoundTrips,
-    /// The members that rounds do not wait for, because they were late.
+    /// The members that responded late to a recent signature request, and are therefore not waited for.
     overdue_members: Mutex<BTreeSet<u64>>,
     /// Notified whenever a signed head is stored.
     published: watch::Sender<()>,
-    /// The largest size of the ledger that a receipt has waited for.
+    /// The largest log size that a receipt request has needed a signed head to cover. Raising it triggers a head
+    /// exchange.
     requested_size: watch::Sender<Sequence>,
     difference: Mutex<Option<HeadDifference>>,
     divergence: watch::Sender<Option<String>>,
 }
 
 impl HeadExchange {
-    /// Starts the rounds in the caller's task group.
+    /// Starts the task that periodically exchanges heads, in the caller's task group.
     #[must_use]
     pub fn start(
         key: SigningKey,
@@ -177,27 +182,29 @@ impl HeadExchange {
         self.divergence.subscribe()
     }
 
-    /// How this replica differed from others in the last round.
+    /// Returns any divergence from other replicas that the latest head exchange found.
     #[must_use]
     pub(crate) fn difference(&self) -> Option<HeadDifference> {
         self.difference.lock().clone()
     }
 
-    /// The newest signed head. Before the first round, only this node has signed it.
+    /// Returns the newest head that has been exchanged with peers. Before the first exchange, returns the current head
+    /// with only this node's signature.
     pub fn newest_signed(&self) -> SignedHead {
         let stored = self.signed_heads.lock().back().cloned();
         stored.unwrap_or_else(|| self.sign_locally(*self.newest_head.borrow()))
     }
 
-    /// The newest head, with the signatures that its round collected. Before its round, only this node has signed it.
+    /// Returns the current head with the signatures collected for it. If it has not been exchanged with peers yet, only
+    /// this node has signed it.
     pub fn current_signed(&self) -> SignedHead {
         let head = *self.newest_head.borrow();
         let stored = self.signed_heads.lock().iter().find(|signed| signed.head == head).cloned();
         stored.unwrap_or_else(|| self.sign_locally(head))
     }
 
-    /// A signed head that covers the first `size` transactions, with as many signatures as a round collects. Waits for the next
-    /// round if there is none yet.
+    /// Returns a signed head that covers the first `size` transactions. If none is stored, triggers a head exchange
+    /// with the peers and waits up to `time_limit`.
     pub async fn await_head_covering(&self, size: Sequence, time_limit: Duration) -> Option<SignedHead> {
         let mut published = self.published.subscribe();
         let wait = async {
@@ -238,7 +245,8 @@ impl HeadExchange {
                 }
                 requested_size.wait_for(|size| *size > covered).await.map(|size| *size)
             };
-            // cancelling loses nothing: the rounds stay in the queue, and the other branches only wait
+            // Every branch is cancellation safe, because unfinished exchanges stay in `rounds` and the other branches
+            // only wait.
             tokio::select! {
                 biased;
                 Some(comparison) = rounds.next() => {
@@ -260,7 +268,7 @@ impl HeadExchange {
         }
     }
 
-    /// Whether a periodic round is useful, given the batch and the start of the last round.
+    /// Whether a periodic head exchange should start, given the batch number and start time of the previous exchange.
     fn needs_round(&self, last: Option<u64>, began: Instant) -> bool {
         let head = *self.newest_head.borrow();
         let is_due = began.elapsed() >= IDLE_INTERVAL && !is_injected(InjectedBug::HeadsComparedAtOneBatch);
@@ -275,7 +283,7 @@ impl HeadExchange {
         !signed.iter().any(|signed| signed.head == *head && signed.signatures.len() >= voters)
     }
 
-    /// Returns this replica's newest head and the corresponding progress.
+    /// Returns this replica's newest head, with the applied log index and batch number at that head.
     fn local_progress(&self) -> (Head, ReplicaProgress) {
         let (position, head) = self.state.position_and_head();
         let index = position.and_then(|position| Applied::decode(&position)).map_or(0, |applied| applied.last.index);
@@ -311,7 +319,7 @@ impl HeadExchange {
         RoundResult { voters: status.members.voters.clone(), agreeing, differences }
     }
 
-    /// Whether a statement is signed with the key that is registered for `node`.
+    /// Whether a peer's head is signed with the key that is registered for `node`.
     fn is_authentic(&self, node: u64, statement: &HeadStatement) -> bool {
         let registered: Option<Party> = self.state.configuration().nodes.get(&node).copied();
         let signed = SignedHead { head: statement.head, signatures: vec![statement.signature] };
@@ -369,7 +377,8 @@ impl HeadExchange {
         }
     }
 
-    /// Responds to a peer's round with this node's head for the same batch, after waiting for that batch to be applied.
+    /// Responds to a peer's signed head with this node's signed head for the same batch, after waiting for that batch
+    /// to be applied. Also serves requests to co-sign asset descriptions and policy statements.
     pub(crate) async fn serve(&self, body: &[u8]) -> Result<Bytes, CallError> {
         if let Some(description) = body.strip_prefix(FirstDescription::TAG) {
             return self.serve_statement::<FirstDescription>(description).await;

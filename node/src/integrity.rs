@@ -1,13 +1,16 @@
 //! Detects corruption on a node's disk, keeps it from spreading, and repairs the tables (docs/runbooks/corruption.md).
 //!
-//! The [`monitor`] and the [`scrubber`] report findings, which are stored in a [`record`] outside the tables. A node with corrupt
-//! tables supplies no state to others. The [`scheduler`] transfers its leadership, and uses a [`survey`] of the peers to decide when
-//! the cluster can spare it. The node's owner then restarts the replica, which runs the [`repair`] before it starts Raft.
+//! The [`monitor`] and the [`scrubber`] report corruption, which is stored in a [`record`] outside the tables. A node
+//! with corrupt tables sends no state to other nodes. The [`scheduler`] transfers leadership away, and polls the peers
+//! ([`survey`]) to decide when the cluster can tolerate the node's absence. The node then restarts its replica, which
+//! runs the [`repair`] before it starts Raft.
 //!
-//! Invariants: a repair never lowers the vote, and never drops a log entry that may be committed. The old tables stay in place until
-//! their replacement is verified and durable. A node that can still apply entries stops voting only while the others have a quorum.
+//! Invariants: a repair never rolls back the node's Raft vote, and never drops a log entry that may be committed. The
+//! old tables stay in place until their replacement is verified and durable. A node that can still apply entries stops
+//! voting only while the others have a quorum.
 //!
-//! Deliberately absent: repair of the log. A node that has lost votes or entries must not take part under its node id.
+//! The Raft log is deliberately never repaired, because a node that has lost votes or entries must not rejoin under the
+//! same node id.
 
 mod record;
 mod monitor;
@@ -41,7 +44,7 @@ pub(crate) use self::startup_files::StartupFiles;
 pub(crate) use self::survey::{SURVEY_PREFIX as SURVEY, SurveyRequest, respond_to_survey};
 pub use crate::replica_options::ScrubOptions;
 
-/// Shortest time between two log lines about what a repair is waiting for.
+/// The minimum interval between log messages about a repair's progress.
 const ACTIVITY_LOG_INTERVAL: Duration = Duration::from_secs(3);
 
 /// A node's corruption findings, scrub progress and repair state. The state survives restarts of the replica within one
@@ -55,9 +58,10 @@ struct IntegrityInner {
     volume: Arc<dyn KvVolume>,
     clock: Arc<dyn Clock>,
     state: Mutex<IntegrityState>,
-    /// Held while the record is written, so that an older version never replaces a newer one.
+    /// Serialises writes of the file that records corruption and scrub progress, so that an older version never
+    /// overwrites a newer one.
     write_lock: Mutex<()>,
-    /// The repair that the next start of the replica runs, or that is running.
+    /// The mode of the table repair that is running, or that will run when the replica next starts.
     pending_repair: watch::Sender<Option<RepairMode>>,
     corruption_found: Notify,
     scrub_requested: Notify,
@@ -66,7 +70,8 @@ struct IntegrityInner {
 #[derive(Debug, Default)]
 struct IntegrityState {
     record: IntegrityRecord,
-    /// Whether the stored record was corrupt, so that it may have hidden an interrupted repair.
+    /// Whether the file that records corruption and repairs was itself corrupt at startup. If so, evidence of an
+    /// interrupted repair may be lost.
     was_record_lost: bool,
     /// How often each kind of data was reported as corrupt, including repetitions.
     report_counts: BTreeMap<DataKind, u64>,
@@ -74,32 +79,33 @@ struct IntegrityState {
     /// The files that are read only at startup. `None` in the simulator, which has no such files.
     startup_files: Option<StartupFiles>,
     startup_findings: Vec<String>,
-    /// What the repair is doing or waiting for.
+    /// A status message for operators that describes the repair's current step.
     repair_activity: Option<String>,
     logged_activity: Option<(String, Instant)>,
     tables: Option<Weak<dyn KvStore>>,
-    /// Planned repairs that were abandoned since the last successful one.
+    /// The number of planned repairs that were abandoned since the last successful repair.
     abandoned_repairs: u32,
-    /// The node that holds the lease to stop for a repair, and the lease's expiry time.
+    /// The holder and expiry time of the repair lease, which allows one node at a time to stop for a planned repair.
     repair_lease: Option<(NodeId, Instant)>,
-    /// Responds to the probes of other nodes while a repair runs.
+    /// The peer connections that respond to other nodes' probes during a repair, while the replica is not running.
     repair_peers: Option<Peers>,
 }
 
-/// The kind of repair for which the replica restarts.
+/// Whether a table repair is planned while the node still works, or forced by unusable tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RepairMode {
     /// The node can still apply entries, and returns to its old tables if the repair does not succeed.
     Planned,
-    /// The node cannot run on its tables, and waits for a peer to supply new tables.
+    /// The tables are unusable, so the node waits until a peer can supply new tables.
     Forced,
 }
 
 impl Integrity {
-    /// Loads a node's integrity record. A corrupt record is itself reported as an incident.
+    /// Loads the node's stored record of corruption and scrub progress. If that record is corrupt, this is itself
+    /// reported as an incident.
     ///
     /// # Errors
-    /// If the record cannot be read, or a newer release wrote it.
+    /// Fails if the record cannot be read, or a newer release wrote it.
     pub fn load(node: NodeId, volume: Arc<dyn KvVolume>, clock: Arc<dyn Clock>) -> Result<Self, StorageFault> {
         let stored = IntegrityRecord::read(&*volume)?;
         let was_record_lost = stored.is_none();
@@ -119,9 +125,8 @@ impl Integrity {
         })))
     }
 
-    /// Decides whether a replica that stopped, or failed to start, for `reason` restarts for a repair. If so, the
-    /// caller must stop the replica's tasks and start a new replica, which repairs the tables. Otherwise the node has
-    /// to exit.
+    /// Decides whether a replica that stopped or failed to start should repair its tables, and schedules the repair. On
+    /// `true`, the caller must stop the replica's tasks and start a new replica. On `false`, the node must exit.
     #[must_use]
     pub fn restarts_for_repair(&self, reason: &StopReason) -> bool {
         if self.can_repair(reason) {
@@ -131,14 +136,15 @@ impl Integrity {
         self.pending_repair() == Some(RepairMode::Planned) && *reason == StopReason::PlannedRepair
     }
 
-    /// Whether new tables would fix this failure. A full disk or a disputed head does not trigger a repair.
+    /// Whether replacing the database tables would fix this failure. A full disk or a divergence from other replicas
+    /// does not trigger a repair.
     pub(crate) fn can_repair(&self, reason: &StopReason) -> bool {
         matches!(reason, StopReason::CorruptTables(_))
             && self.has_corrupt_tables()
             && self.pending_repair() != Some(RepairMode::Forced)
     }
 
-    /// Whether the node has stopped taking part in order to repair its tables.
+    /// Whether the node has stopped participating in consensus in order to repair its tables.
     pub fn is_repairing(&self) -> bool {
         self.pending_repair().is_some()
     }
@@ -156,7 +162,7 @@ impl Integrity {
         Err(StorageFault::corruption(crate::data_dir::LEDGER_DIRECTORY.as_ref(), subject, detail))
     }
 
-    /// Records a fault if it is corruption. A new finding is durable when this returns, so it can block.
+    /// Records a storage error if it indicates corruption. Blocks while newly detected corruption is written to disk.
     fn report_fault(&self, kind: DataKind, fault: &StorageFault) {
         if !fault.is_corruption() {
             return;
@@ -179,7 +185,8 @@ impl Integrity {
         record.write(&*self.0.volume)
     }
 
-    /// Saves the integrity record, and only logs a failure. After a restart, the scrubber finds the corruption again.
+    /// Saves the record of detected corruption, and logs a warning if that fails. The failure is tolerable because the
+    /// scrubber finds the corruption again after a restart.
     fn save_or_warn(&self) {
         if let Err(fault) = self.save() {
             tracing::warn!(%fault, "the record of scrubs and findings could not be written");
@@ -206,7 +213,7 @@ impl Integrity {
         state.repair_activity = Some(activity);
     }
 
-    /// Whether anything still uses the tables of the last replica.
+    /// Whether any task still has the previous replica's tables open.
     pub(crate) fn has_open_tables(&self) -> bool {
         self.state().tables.as_ref().is_some_and(|tables| tables.strong_count() > 0)
     }

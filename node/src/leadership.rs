@@ -1,4 +1,4 @@
-//! Decides when a leader hands over, and to which voter.
+//! Decides when the leader transfers leadership, and to which voter.
 //!
 //! A leader that cannot commit steps down, whatever the cause. The [`monitor`] observes its progress, [`decision`]
 //! contains the rules, and [`demotion`] prevents its early re-election.
@@ -6,7 +6,8 @@
 //! A leader that can commit transfers leadership with [`hand_over`], for example because of a [`preference`]. The
 //! [`successor`] module checks the voters first, because a failed transfer pauses commits until the next election.
 //!
-//! Every voter sees every transfer and records its [`history`], so a back-off survives a change of leader.
+//! Every voter records failed leadership transfers ([`history`]), so the back-off for a failed target survives a change
+//! of leader.
 
 mod decision;
 mod trial;
@@ -38,7 +39,8 @@ pub(crate) const SHUTDOWN_HANDOVER_TIMEOUT: Duration = Duration::from_secs(4);
 const NO_SUCCESSOR_MESSAGE: &str = "no other voter is reachable, up to date and free of corruption. Check `seriatim admin status`, or \
      choose a node with `seriatim admin transfer-leader`";
 
-/// A node's leadership state, and the parts of its replica that show whether the node can lead.
+/// A node's state for leadership transfers, with the replica components that are consulted to decide whether the node
+/// can lead.
 pub(crate) struct Leadership {
     pub(crate) sequencer: Sequencer,
     pub(crate) peers: Peers,
@@ -53,10 +55,10 @@ pub(crate) struct Leadership {
     pub(crate) demotion: Demotion,
 }
 
-/// Why a leader hands over.
+/// The reason why a leader transfers leadership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HandoverReason {
-    /// The operator prefers this other node.
+    /// The operator prefers the given node as the leader.
     Preference(NodeId),
     /// The leader has corrupt data, but can keep leading.
     Corruption,
@@ -97,14 +99,14 @@ pub(crate) async fn hand_over(leadership: &Leadership, reason: HandoverReason) -
     let chosen = successor::choose(leadership, reason).await;
     let node = chosen.ok_or_else(|| MemberFault::Refused(NO_SUCCESSOR_MESSAGE.to_owned()))?;
     tracing::info!(node, "transferring leadership {}", reason.description());
-    // a membership change that cannot be committed keeps the transfer from beginning
+    // Apply an outer timeout too, because an uncommitted membership change can keep the transfer from starting.
     let time_limit = transfer_timeout(leadership);
     let transfer = timeout(time_limit * 2, sequencer.transfer_leader(node, time_limit)).await;
     transfer.unwrap_or(Err(MemberFault::InProgress)).map(drop)
 }
 
-/// Returns how long work may wait before the leader counts as stalled. This is two election timeouts, and always longer
-/// than the leader may take to accept a bundle.
+/// Returns how long a bundle or log entry may stay pending before the leader is considered stalled. The timeout is two
+/// election timeouts, and always exceeds the time that the leader may take to accept a bundle.
 fn stall_timeout(leadership: &Leadership) -> Duration {
     (leadership.sequencer.options().election_timeout_max * 2).max(Duration::from_millis(1_500))
 }
@@ -114,7 +116,7 @@ fn transfer_timeout(leadership: &Leadership) -> Duration {
     (leadership.sequencer.options().election_timeout_max * 2).max(Duration::from_secs(2))
 }
 
-/// A warning if `--preferred-leaders` names a node that cannot lead.
+/// Returns a warning if `--preferred-leaders` lists a node that is not a member.
 pub(crate) fn preference_warning(leadership: &Leadership) -> Option<String> {
     let members = leadership.sequencer.status().members;
     let unknown = leadership.preferred_leaders.iter().find(|node| members.address(**node).is_none())?;
@@ -123,7 +125,8 @@ pub(crate) fn preference_warning(leadership: &Leadership) -> Option<String> {
     })
 }
 
-/// A warning if two syncs of the log do not fit into a candidate's first round of votes.
+/// Returns a slow-disk warning if one sync of the Raft log takes more than half the time that a candidate has to
+/// collect votes.
 pub(crate) fn disk_warning(leadership: &Leadership) -> Option<String> {
     let options = leadership.sequencer.options();
     let tolerated = options.vote_time() / 2;

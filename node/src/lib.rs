@@ -1,7 +1,7 @@
 //! A node: everything that one member of the cluster runs, with its servers.
 //!
-//! [`replica`] assembles the parts from their dependencies and knows neither gRPC nor HTTP, so the simulator runs the same code.
-//! The servers, the configuration and the command line are built around it.
+//! [`replica`] assembles the node's components and depends on neither gRPC nor HTTP, so the simulator runs the same
+//! code. The servers, the configuration and the command line are built around the replica.
 //!
 //! Deliberately absent: the rules of the ledger (crate `ledger`) and the consensus protocol (crate `sequencer`).
 

@@ -11,10 +11,10 @@ use service::{connections, http};
 use crate::{api, grpc, message_limits};
 use LimitValue::{Bytes, Count, Time};
 
-/// One limit, with its description.
+/// A limit that applies to clients, with its name, value and description.
 #[derive(Debug, Clone, Copy)]
 pub struct Limit {
-    /// The key in JSON.
+    /// The limit's name, which is its key in JSON output.
     pub name: &'static str,
     /// The largest permitted value.
     pub value: LimitValue,

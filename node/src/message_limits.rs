@@ -20,9 +20,9 @@ use seams::saturating;
 use tokio::time::{Sleep, sleep};
 use tonic::Status;
 
-/// The largest client request, in bytes: a bundle of submissions (4 MiB) with room for hexadecimal.
+/// The maximum size of a client request, in bytes. It fits a full 4 MiB bundle of submissions in hexadecimal encoding.
 pub const REQUEST_BYTES_MAX: usize = 9 * 1024 * 1024;
-/// Memory for all incomplete messages together, in bytes.
+/// The total memory limit for all partially received messages, in bytes.
 pub(crate) const INCOMPLETE_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The bytes of each message that are exempt from the memory limit, enough for a few settlements.
 const EXEMPT_BYTES: usize = 16 * 1024;
@@ -31,11 +31,11 @@ const _: () = assert!(
     "the largest group fits a request in hexadecimal"
 );
 const _: () = assert!(REQUEST_BYTES_MAX <= INCOMPLETE_BYTES_MAX, "the largest request can be collected");
-/// A message that has begun must be complete within this time: 9 MiB at 8 Mbit/s.
+/// The timeout for receiving a whole message once it has begun. It allows for 9 MiB at 8 Mbit/s.
 pub(crate) const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Clients retry after this time if there is no room for their message.
+/// The retry delay returned to a client whose message is refused at the memory limit.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
-/// The prefix of a gRPC message: a flag and the length in 4 bytes.
+/// The size of a gRPC message prefix: a one-byte compression flag and a four-byte length.
 const PREFIX_BYTES: usize = 5;
 
 /// Tracks the memory held by the incomplete messages of a process. Clones share the counter.
@@ -45,17 +45,18 @@ pub struct MessageLimits {
 }
 
 impl MessageLimits {
-    /// Meters a body that is a single message.
+    /// Wraps an HTTP body that contains a single message, to enforce the memory limit and the timeout.
     pub fn meter_single_message<B>(&self, body: B) -> MeteredBody<B> {
         self.meter(body, None)
     }
 
-    /// Meters a body that is a stream of messages in gRPC framing.
+    /// Wraps an HTTP body that contains a stream of gRPC messages, to enforce the memory limit and the timeout for each
+    /// message.
     pub fn meter_grpc_stream<B>(&self, body: B) -> MeteredBody<B> {
         self.meter(body, Some(FramingState::default()))
     }
 
-    /// Returns the total size of incomplete messages, excluding the exempt bytes of each.
+    /// Returns the number of bytes of partially received messages that count towards the memory limit.
     pub fn held_bytes(&self) -> usize {
         self.held_bytes.load(Ordering::Acquire)
     }
@@ -74,12 +75,13 @@ impl MessageLimits {
 #[derive(Debug, Default)]
 struct FramingState {
     prefix: Vec<u8>,
-    /// Bytes missing from the current message.
+    /// The number of bytes of the current message that have not arrived yet.
     missing_bytes: usize,
 }
 
 impl FramingState {
-    /// Reads further bytes. Returns how many bytes of the last message have arrived, or 0 if that message is complete.
+    /// Advances the framing state over `bytes`. Returns how many bytes of the last message have arrived, or 0 if that
+    /// message is complete.
     fn read(&mut self, mut incomplete_bytes: usize, mut bytes: &[u8]) -> usize {
         while !bytes.is_empty() {
             let needed_bytes =

@@ -4,7 +4,8 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use ledger::identifier::append_canonical_bytes;
 
-/// The prefix of the requests and responses of one kind. Its last byte is the version.
+/// The byte prefix that identifies one kind of message between nodes, in both requests and responses. Its last byte is
+/// the format version.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct MessagePrefix(pub(crate) &'static [u8]);
 

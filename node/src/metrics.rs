@@ -1,6 +1,7 @@
-//! The metrics of nodes and validators, read from their parts on each request.
+//! The metrics of nodes and validators, which are read from their components on each scrape.
 //!
-//! Every label has few values: names of stages, reasons and tables, and the cluster's members, validators and provers.
+//! Every label has low cardinality. Label values identify only stages, reasons, tables, and the cluster's members,
+//! validators and provers.
 
 mod node;
 mod validator;
@@ -17,7 +18,7 @@ use crate::api::Api;
 /// Renders a node's metrics. While the node is starting, the metrics that need a running replica are omitted.
 ///
 /// # Errors
-/// Never, because the text is written to memory.
+/// Never fails in practice, because the text is written to memory.
 pub async fn render_node_metrics(api: &Api) -> Result<String, fmt::Error> {
     render_metrics("node", &api.health_monitor(), NodeMetrics::read(api).await)
 }

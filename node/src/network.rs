@@ -1,7 +1,7 @@
 //! The production network: opaque calls and streams over the gRPC service `Internal`.
 //!
-//! [`GrpcTransport`] is the client and [`InternalServer`] the server, with tonic in between. Both know only bytes and
-//! [`seams::Method`]. Nothing here retries a call: only the caller knows whether that is safe.
+//! [`GrpcTransport`] is the client and [`InternalServer`] is the server. Both use tonic, and handle only opaque bytes
+//! and a [`seams::Method`]. Neither retries a call, because only the caller knows whether a retry is safe.
 
 mod channels;
 mod progress;
@@ -20,11 +20,11 @@ pub use progress::{LinkActivity, TransferProgress};
 pub use server::InternalServer;
 pub use transport::GrpcTransport;
 
-/// The largest message between roles, in bytes. The largest snapshot piece and log entry (17 MiB) fit, with room for larger
-/// limits.
+/// The maximum size of a message between the cluster's processes, in bytes. It fits the largest snapshot piece and the
+/// largest log entry (17 MiB), with room for those limits to grow.
 pub const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// The slowest link between two nodes that the manual allows, in bytes per second.
+/// The minimum supported bandwidth between two nodes, in bytes per second.
 const BYTES_PER_SECOND_MIN: u32 = 64_000;
 
 /// Returns the time needed to transfer `bytes` on the slowest supported link.
@@ -37,20 +37,21 @@ pub(crate) fn shared_link_transfer_time(bytes: impl TryInto<u32>) -> Duration {
     slowest_link_transfer_time(bytes) * 4
 }
 
-/// The HTTP/2 window of a stream. It holds several entries at any latency, without letting one stream starve the
+/// The HTTP/2 flow-control window of a stream. It fits several log entries, without letting one stream starve the
 /// others.
 pub(crate) const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 /// The largest HTTP/2 frame that servers accept, in bytes. Bundles are megabytes long and each frame has a fixed cost, but every
 /// connection can make a server buffer one incomplete frame.
 pub(crate) const FRAME_BYTES_MAX: u32 = 256 * 1024;
-/// HTTP/2 window of all streams of a connection together.
+/// The HTTP/2 flow-control window that all streams of a connection share.
 pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 32 * 1024 * 1024;
 const _: () = assert!(
     FRAME_BYTES_MAX <= STREAM_WINDOW_BYTES && STREAM_WINDOW_BYTES < CONNECTION_WINDOW_BYTES,
     "one stream cannot starve the others"
 );
 
-/// The span of a call that belongs to a transaction. All calls use one gRPC method, so the span is named after the request.
+/// Creates the tracing span for a call made on behalf of a transaction. All calls use the same gRPC method, so the span
+/// is named after `method` instead.
 fn span(method: Method, kind: SpanKind, trace: &Parent) -> Span {
     let span = match method {
         Method::Validate => Span::child("validate", kind, trace),

@@ -16,7 +16,8 @@ use crate::peers::{Peers, REMOVAL_INQUIRY, strip_envelope};
 use crate::restore_guard::LINEAGE_PREFIX;
 use crate::state_transfer::{GOVERNED_QUERY, STATE_TRANSFER, StateRequest};
 
-/// A decoded request. A content of `None` means that the kind is known but its content is not understood.
+/// A decoded request from another node or a validator. A `None` payload means that the request kind is known, but its
+/// body could not be decoded.
 #[derive(Debug)]
 pub(crate) enum PeerRequest {
     /// A Raft message, or a request for a read index.
@@ -29,7 +30,7 @@ pub(crate) enum PeerRequest {
     Handshake,
     /// Asks whether the ledger has governors.
     Governed,
-    /// Asks which restores the ledger descends from.
+    /// Asks for the nodes of this cluster, and of the clusters from whose backups it was restored.
     Lineage,
     /// Checks that a member responds.
     Probe,
@@ -37,18 +38,20 @@ pub(crate) enum PeerRequest {
     Connectivity(Option<ConnectivityRequest>),
     StateTransfer(Option<StateRequest>),
     RepairSurvey(SurveyRequest),
-    /// Asks whether this node can take over. It holds the leader's list of preferred leaders.
+    /// Asks whether this node can take over as leader. The payload is the leader's list of preferred leaders.
     LeadershipOffer(Option<Vec<NodeId>>),
-    /// Asks this node to report its undelivered work, or to take part in a replication trial.
+    /// Asks this node to report the bundles that it could not deliver to the leader, or to test its replication speed.
     Progress(Option<ProgressRequest>),
-    /// The data of a trial, which this node acknowledges after a sync.
+    /// Test data that another voter sends to measure replication speed. This node acknowledges the data after syncing
+    /// its log.
     TrialData,
-    /// Asks for evidence that the sender was removed, starting at this signed change.
+    /// Asks for evidence that the sender was removed from the cluster. The payload is the number of the first
+    /// governor-signed change to return.
     RemovalInquiry(Option<u64>),
 }
 
 impl PeerRequest {
-    /// Decodes a message as it is on the wire. It does not verify the envelope.
+    /// Decodes a message from its wire format, without verifying the sender's identity in the envelope.
     pub(crate) fn decode(method: Method, message: &Bytes) -> Self {
         match method {
             Method::RaftAppend
@@ -87,8 +90,8 @@ impl PeerRequest {
         }
     }
 
-    /// Whether the sender must be admitted as a member. Validators are exempt because they have no node id. The other
-    /// exempt requests come from nodes that do not know their cluster yet.
+    /// Whether the request needs an envelope, the header that identifies its sender as a member. Validators have no
+    /// node id and new nodes do not know their cluster yet, so their requests are exempt.
     pub(crate) const fn needs_envelope(&self) -> bool {
         !matches!(self, Self::Validate | Self::AnnounceValidator | Self::Handshake | Self::Governed | Self::Lineage)
     }
@@ -103,7 +106,7 @@ impl PeerRequest {
         )
     }
 
-    /// The connection that carries this request as a single call.
+    /// Returns the traffic class, which selects the connection, for sending this request as a unary call.
     pub(crate) const fn traffic_class(&self) -> TrafficClass {
         if matches!(
             self,

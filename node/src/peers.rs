@@ -5,12 +5,12 @@
 //! node id, and the leader records the members' disks in the log ([`registrar`]). Each node stores its own [`record`]
 //! with its log.
 //!
-//! Invariants: nothing reaches Raft from another ledger, another incarnation, a removed node, or a disk that this node
-//! can prove stale. A node id belongs to one process at a time. A node that is proved not to be the member never takes
-//! part again. No single peer can prove a [`removal`].
+//! Invariants: Raft receives no message from another ledger, another incarnation, a removed node, or a provably stale
+//! disk. A node id belongs to one process at a time. A node that is proved to be removed, rolled back or cloned is
+//! excluded permanently. One peer's report is not proof of a [`removal`].
 //!
-//! Before protocol 6, a peer may run a binary that does not support envelopes. Messages to and from such a peer are not
-//! checked.
+//! Before protocol 6, a peer may run a binary that does not send envelopes (the headers that identify a sender).
+//! Messages to and from that peer are not checked.
 
 mod envelope;
 mod refusal;
@@ -53,8 +53,8 @@ pub use self::refusal::Exclusion;
 pub(crate) use self::removal::REMOVAL_INQUIRY_PREFIX as REMOVAL_INQUIRY;
 pub use self::undo::undo_removal;
 
-/// How long a warning is shown for a peer's unconfirmed claim that this node is excluded. It exceeds the interval
-/// between probes.
+/// How long a warning is shown after a peer reports, without confirmation, that this node is excluded from the cluster.
+/// The duration exceeds the probe interval.
 const CLAIM_WARNING_DURATION: Duration = Duration::from_secs(40);
 
 /// The configured addresses of a node and its peers.
@@ -90,13 +90,13 @@ pub struct Peers(Arc<PeersInner>);
 struct PeersInner {
     options: PeerOptions,
     dependencies: PeersDependencies,
-    /// The history of node starts on this process's disk.
+    /// The history of process starts recorded on this node's disk, which lets peers detect a rollback or a clone.
     disk: DiskLineage,
     vote_at_start: (u64, NodeId),
     /// The Raft status, which is set once the sequencer runs.
     status: OnceLock<watch::Receiver<Status>>,
     state: Mutex<PeersState>,
-    /// Why the node has to exit: a durably recorded exclusion, or a disk fault.
+    /// The reason why the node must exit: its durably recorded exclusion from the cluster, or a disk fault.
     exit_reason: watch::Sender<Option<String>>,
     /// Notified when a new process is seen for a member.
     member_started: Notify,
@@ -113,7 +113,8 @@ struct PeersState {
     first_election: FirstElection,
     /// Whether the other voters are being asked about this node's removal.
     is_checking_removal: bool,
-    /// Set when another [`Peers`] is about to take over the record.
+    /// Whether this instance has stopped accepting messages, because a new [`Peers`] instance is about to take over the
+    /// persistent node record.
     is_closed: bool,
 }
 
@@ -126,31 +127,33 @@ impl PeersState {
 /// The state that this process tracks for one peer's node id.
 #[derive(Debug, Default)]
 struct PeerState {
-    /// The disk of the process that is accepted as this peer, and the index before which it has acknowledged all
-    /// entries.
+    /// The disk history of the process that currently represents this peer, and the end index of the log entries that
+    /// the process has acknowledged.
     accepted_disk: Option<(DiskLineage, u64)>,
     /// Identifies the peer's latest process that has exchanged votes or entries with this process.
     last_participating_start: Option<NodeStart>,
     /// The peer's last unconfirmed claim that this node is excluded, and the time of that claim.
     exclusion_claim: Option<(Exclusion, Instant)>,
-    /// The address at which the peer's accepted process has responded.
+    /// The address at which this peer's current process has responded.
     responding_address: Option<Address>,
-    /// The address that the peer's accepted process advertises.
+    /// The address that this peer's current process advertises.
     advertised_address: Option<Address>,
-    /// Identifies a process that requests its advertised address in the membership, even if the old address still
-    /// works.
+    /// Identifies the peer process that has requested a move to its advertised address. The request applies even if the
+    /// old address in the Raft membership still works.
     move_requested_by: Option<NodeStart>,
-    /// The address in the membership, and the one at which the node was found instead.
+    /// A pending address change: the peer's old address in the Raft membership, and the new address at which it
+    /// responded.
     address_change: Option<(Address, Address)>,
-    /// The nonce of an unreachable process whose messages are accepted because no other process responds with this node
-    /// id.
+    /// The start nonce of a peer process that can send to this node but cannot be called back. Its messages are
+    /// accepted because no other process responds with its node id.
     unreachable_nonce: Option<u64>,
-    /// The nonce of a process that must not take part, and why.
+    /// The start nonce of an excluded process that uses this peer's node id, and the reason for its exclusion.
     excluded_process: Option<(u64, Exclusion)>,
     /// Possible addresses of the peer, keyed by the member that reported each.
     address_hints: BTreeMap<NodeId, Address>,
     is_searching: bool,
-    /// Whether the peer runs an older binary that does not support envelopes.
+    /// Whether the peer runs an older binary that does not support envelopes (the headers that identify a message's
+    /// sender).
     is_older_binary: bool,
     /// The peer's HTTP address, once known. The string is empty if the peer has none.
     http_address: Option<String>,
@@ -163,8 +166,8 @@ impl std::fmt::Debug for Peers {
 }
 
 impl Peers {
-    /// Records this process start on disk before any message refers to it. `applied_end` is the index after the last
-    /// applied entry. The inner error says why this disk is excluded from the cluster.
+    /// Creates the peer tracker, and records this process start on disk before any message is sent. `applied_end` is
+    /// the index after the last applied entry. Returns an inner error if this node is excluded from the cluster.
     pub(crate) async fn start(
         options: PeerOptions,
         dependencies: PeersDependencies,
@@ -179,7 +182,8 @@ impl Peers {
             return Ok(Err(exclusion));
         }
         record.write(log).await.map_err(StartFault::Log)?;
-        // an empty node is forming a cluster, or has no vote
+        // A node with an empty log does not delay its first election, because it is either forming a cluster or not yet
+        // a voter.
         let first_election =
             FirstElection::new(if disk.log_end == 0 { Duration::ZERO } else { options.first_election_grace });
         Ok(Ok(Self(Arc::new(PeersInner {
@@ -203,7 +207,8 @@ impl Peers {
         }))))
     }
 
-    /// Begins to probe the members, and to register them while this node leads.
+    /// Spawns the tasks that probe the members, track their addresses and, while this node leads, register their disks
+    /// in the log.
     pub(crate) fn spawn_background_tasks(&self, sequencer: &Sequencer, heads: watch::Receiver<ledger::Head>) {
         assert!(self.0.status.set(sequencer.watch()).is_ok(), "a node follows one sequencer");
         drop(self.0.tasks.spawn(self.clone().follow_registry(sequencer.clone())));
@@ -212,7 +217,7 @@ impl Peers {
         drop(self.0.tasks.spawn(self.clone().follow_advertised_addresses()));
     }
 
-    /// The cluster's incarnation, once this node has heard of one.
+    /// Returns the cluster's incarnation, or `None` if this node has not learned it yet.
     pub fn incarnation(&self) -> Option<Incarnation> {
         self.incarnation_in(&self.state())
     }
@@ -260,8 +265,8 @@ impl Peers {
         self.state().peers.get(&node)?.address_hints.get(&node).cloned()
     }
 
-    /// Returns a warning for each refused process that used a member's id, for each unconfirmed claim that this node is
-    /// excluded, and for a pending change of this node's address.
+    /// Returns operator warnings about refused peer processes, unconfirmed reports that this node is excluded from the
+    /// cluster, and a pending change of this node's address.
     pub fn warnings(&self) -> Vec<String> {
         let state = self.state();
         let members = state.peers.iter().filter(|(node, _)| self.membership_address(**node).is_some());
@@ -279,7 +284,7 @@ impl Peers {
         self.0.refusals.counts()
     }
 
-    /// The other members in this node's state, and those in `--members`.
+    /// Returns the ids and addresses of the other nodes, from both the applied membership and `--members`.
     pub(crate) fn known_addresses(&self) -> BTreeSet<(NodeId, Address)> {
         let applied = self.applied();
         let members =
@@ -287,12 +292,13 @@ impl Peers {
         members.chain(self.0.options.configured_members.clone()).filter(|(node, _)| *node != self.id()).collect()
     }
 
-    /// Refuses all further messages, so that the record no longer changes.
+    /// Refuses all further peer messages, so that the persistent node record no longer changes.
     pub(crate) fn stop_admitting(&self) {
         self.state().is_closed = true;
     }
 
-    /// Stops admitting, and waits until the record is durable. The error is the reason why this node must not take part.
+    /// Stops accepting peer messages, and waits until the node record is durable. Fails if the write fails or this node
+    /// is excluded from the cluster.
     pub(crate) async fn close(&self) -> Result<(), String> {
         self.stop_admitting();
         let written = self.state().record.write(&*self.0.dependencies.log);
@@ -334,20 +340,21 @@ impl Peers {
         self.status().last_log.map_or(self.0.disk.log_end, |last| last + 1)
     }
 
-    /// The other voters. Just after the start, the sequencer has not reported its members yet.
+    /// Returns the ids of the other voters. Uses the applied membership just after startup, until the sequencer has
+    /// reported its members.
     fn other_voters(&self) -> Vec<NodeId> {
         let (logged, applied) = (self.status().members, self.applied());
         let voters = if logged.voters.is_empty() { &applied.members.voters } else { &logged.voters };
         voters.keys().copied().filter(|voter| *voter != self.id()).collect()
     }
 
-    /// Whether this node takes part in an election of this candidate now.
+    /// Whether this node may vote for `candidate` yet. Votes are delayed in the first election after startup.
     fn admits_candidate(&self, state: &PeersState, candidate: NodeId) -> bool {
         state.first_election.may_vote_for(candidate, (self.id(), self.log_end()), self.other_voters().into_iter())
     }
 
-    /// Writes the node record in the background. The node exits if the record contains an exclusion or cannot be
-    /// written.
+    /// Persists this node's `NodeRecord` in the background. The node then exits if the write fails, or if the record
+    /// says that the node is excluded from the cluster.
     fn save(&self, record: &NodeRecord) {
         let (written, excluded, peers) = (record.write(&*self.0.dependencies.log), record.excluded, self.clone());
         drop(self.0.tasks.spawn(async move {

@@ -41,11 +41,11 @@ pub use crate::stop_reason::{ReplicaFault, StopReason};
 /// Disk usage in bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DiskUsage {
-    /// The Raft log.
+    /// The size of the Raft log.
     pub log: u64,
-    /// The ledger, including its snapshots.
+    /// The size of the ledger, including its snapshots.
     pub ledger: u64,
-    /// Each table of the ledger, as estimated by the store.
+    /// The size of each ledger table, as estimated by the store.
     pub tables: Vec<(Table, u64)>,
 }
 
@@ -82,12 +82,12 @@ impl Replica {
         self.0.dependencies.sequencer.id()
     }
 
-    /// The key that signs this node's heads.
+    /// Returns the public key with which this node signs heads.
     pub fn party(&self) -> ledger::Party {
         self.0.key.party()
     }
 
-    /// The other nodes.
+    /// Returns this node's view of the other nodes.
     pub fn peers(&self) -> &Peers {
         &self.0.peers
     }
@@ -97,7 +97,7 @@ impl Replica {
         &self.0.connectivity
     }
 
-    /// What is known about corruption on this node's disk.
+    /// Returns the component that tracks corruption on this node's disk.
     pub fn integrity(&self) -> &Integrity {
         &self.0.integrity
     }
@@ -112,7 +112,8 @@ impl Replica {
         self.round_trips().warning(self.sequencer().options().rtt_max())
     }
 
-    /// Whether enough validators are usable to certify a bundle, counting this node and its standby validators. It makes no call.
+    /// Whether enough validators are usable to certify a bundle, counting this node and its standby validators. The
+    /// check sends no network request.
     pub fn can_get_certificates(&self) -> bool {
         !matches!(self.pool().supply(&self.state().configuration().validators), CertificateSupply::Insufficient { .. })
     }
@@ -121,7 +122,8 @@ impl Replica {
         &self.0.leadership
     }
 
-    /// Why this node accepts no writes, if it was restored and may not be the only restore.
+    /// Returns the reason why writes are blocked, if this node was restored from a backup and another restore of the
+    /// ledger may be running.
     pub fn restore_obstacle(&self) -> Option<RestoreObstacle> {
         self.0.dependencies.restore_guard.obstacle()
     }
@@ -132,17 +134,17 @@ impl Replica {
         self.clocks().next_log_time(&self.0.dependencies.heads.borrow()).err()
     }
 
-    /// The gateway, which takes submissions.
+    /// Returns the gateway, which accepts clients' submissions.
     pub fn gateway(&self) -> &Gateway {
         &self.0.gateway
     }
 
-    /// This replica's member of the Raft group.
+    /// Returns the sequencer, which runs Raft for this replica.
     pub fn sequencer(&self) -> &Sequencer {
         &self.0.dependencies.sequencer
     }
 
-    /// The ledger's state, for reads. Reads of history block, so run them on [`Self::compute`].
+    /// Returns the ledger state for reading. History reads are blocking, so run them on [`Self::compute`].
     pub fn state(&self) -> &Arc<LedgerState> {
         &self.0.dependencies.state
     }
@@ -152,12 +154,12 @@ impl Replica {
         &self.0.dependencies.pool
     }
 
-    /// This node's clock, compared with those of the other nodes.
+    /// Returns the component that compares this node's clock with the other nodes' clocks.
     pub fn clocks(&self) -> &Clocks {
         &self.0.dependencies.clocks
     }
 
-    /// The threads for blocking reads.
+    /// Returns the thread pool on which blocking reads must run.
     pub fn compute(&self) -> &dyn Compute {
         &*self.0.compute
     }
@@ -181,14 +183,17 @@ impl Replica {
         self.0.log.metrics()
     }
 
-    /// A durable copy of the ledger's current state, with its head. It costs the sequencer as much as any snapshot.
+    /// Takes a durable snapshot of the ledger's current state, and returns it with its head. The cost is the same as
+    /// for a Raft snapshot.
     ///
     /// # Errors
-    /// The outer error says why the node has no state to copy, the inner one why the copy failed.
+    /// The outer error means that the node has no state to snapshot. The inner error means that taking the snapshot
+    /// failed.
     #[compiled_once]
     pub async fn snapshot(&self) -> Result<Result<(Arc<dyn SnapshotSource>, Head), StateFault>, String> {
         let state = Arc::clone(self.state());
-        // a snapshot without a position would keep the node from starting again
+        // Refuse if no entry has been applied, because a snapshot without an applied position would keep the node from
+        // restarting.
         if state.position().is_none() {
             return Err("this node has not applied an entry yet".to_owned());
         }
@@ -196,7 +201,7 @@ impl Replica {
         let verified_snapshot = move || {
             integrity.require_intact_tables()?;
             let snapshot = state.snapshot_with_head()?;
-            // taking the snapshot verified the new files, and may have found corruption
+            // Check again, because taking the snapshot verified the new files and may have found corruption.
             integrity.require_intact_tables()?;
             Ok(snapshot)
         };
@@ -208,17 +213,17 @@ impl Replica {
         self.0.dependencies.heads.clone()
     }
 
-    /// Watches the number of attestations.
+    /// Returns a receiver that tracks the number of attestations in the ledger.
     pub fn watch_attestations(&self) -> watch::Receiver<u64> {
         self.0.attestations.clone()
     }
 
-    /// The newest head that a signing round has covered, with the signatures of that round.
+    /// Returns the newest head for which the members' signatures were collected, together with those signatures.
     pub fn newest_signed_head(&self) -> SignedHead {
         self.0.heads.newest_signed()
     }
 
-    /// How this replica differs from others, if the last comparison found that it does.
+    /// Returns the mismatch between this replica's head and its peers' heads, if the last comparison found one.
     pub fn head_difference(&self) -> Option<HeadDifference> {
         self.0.heads.difference()
     }
@@ -235,17 +240,17 @@ impl Replica {
         unapproved.into_iter().chain(self.0.state_transfer.warning()).collect()
     }
 
-    /// The newest head, possibly signed by this node alone.
+    /// Returns the newest head with the signatures collected so far, which may include only this node's.
     pub fn signed_current_head(&self) -> SignedHead {
         self.0.heads.current_signed()
     }
 
-    /// Whether this node is empty, and knows that its ledger has governors.
+    /// Whether this node has no state yet and is joining a ledger that has governors.
     pub(crate) async fn joins_governed_ledger(&self) -> bool {
         self.0.state_transfer.awaits_first_state().await
     }
 
-    /// Initializes a new cluster with these members.
+    /// Initialises a new cluster with the given members.
     ///
     /// # Errors
     /// If the cluster exists already, or this node is not one of the members.
@@ -257,7 +262,7 @@ impl Replica {
     /// Commits a change of the replicated configuration.
     ///
     /// # Errors
-    /// If the change is void, or unconfirmed by the deadline.
+    /// Fails if the change has no effect, or if its commit is not confirmed by the deadline.
     #[compiled_once]
     pub async fn configure(
         &self,
@@ -274,16 +279,16 @@ impl Replica {
         Ok(())
     }
 
-    /// Locks the settings on the leader. Until the guard is dropped, the applied settings are the newest, and no signed
-    /// change is sequenced in the term of the returned entry.
+    /// Locks the governed settings on the leader, and returns the guard with a log entry id. While the guard is held,
+    /// the applied settings are up to date, and no governor-signed change can be sequenced in that entry's term.
     pub(crate) async fn lock_settings(&self) -> Result<(tokio::sync::MutexGuard<'_, ()>, EntryId), MemberFault> {
         gateway::lock_settings(&self.0.dependencies).await
     }
 
-    /// Commits a change of the restore hold to the log.
+    /// Commits an update of the restore hold, which blocks parties' access after the ledger is restored from a backup.
     ///
     /// # Errors
-    /// If the change is unconfirmed by the deadline.
+    /// Fails if the commit is not confirmed by the deadline.
     #[compiled_once]
     pub async fn update_restore_hold(
         &self,
@@ -305,7 +310,7 @@ impl Replica {
     /// Commits an attestation to the log.
     ///
     /// # Errors
-    /// If the attestation is not stored, or unconfirmed by the deadline.
+    /// Fails if the ledger does not store the attestation, or if the commit is not confirmed by the deadline.
     #[compiled_once]
     pub async fn attest(&self, attestation: Vec<u8>, deadline: Instant) -> Result<(), gateway::ConfigureFault> {
         gateway::attest(&self.0.dependencies, attestation, deadline).await

@@ -1,4 +1,4 @@
-//! The options of a replica, which its parts and the repair of its tables also read.
+//! The options of a replica, which are shared by its components and by table repair.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -32,23 +32,25 @@ pub struct ReplicaOptions {
     pub peers: PeerOptions,
     /// The gateway's limits.
     pub gateway: GatewayOptions,
-    /// How the gateway uses validators.
+    /// The options of the validator pool that the gateway uses.
     pub pool: PoolOptions,
-    /// Limits of the validation that this node does for others.
+    /// The limits on validating bundles for other nodes.
     pub validation: ServiceOptions,
-    /// How many changes gather in memory before a flush.
+    /// The amount of in-memory changes that triggers a flush to disk.
     pub flush_size: FlushSize,
-    /// The memory limit of the history filter.
+    /// The memory limit, in bytes, of the filter that lets history lookups skip disk reads.
     pub filter_bytes: usize,
-    /// The size above which log entries are prepared on worker threads.
+    /// The maximum size of a log entry that is decoded and checked inline. Larger entries are handed to worker threads.
     pub inline_entry_bytes_max: usize,
     /// The newest protocol version that the replica supports.
     pub protocol_newest: Protocol,
-    /// The day to which the operator allows a sole voter's clock to jump, as the day's first millisecond.
+    /// The date to which the operator allows the clock of a single-voter cluster to jump, as the start of that day in
+    /// Unix milliseconds.
     pub accepted_day_ms: Option<u64>,
     /// The hash of a state that the operator accepts when no two members can co-sign it.
     pub accepted_state: Option<Hash>,
-    /// Whether the operator says that the ledger has governors, whatever the members report.
+    /// Whether the operator has configured this node to treat the ledger as governed, regardless of what the members
+    /// report.
     pub expects_governors: bool,
     /// The rate limit and schedule of the scrubber.
     pub scrub: ScrubOptions,
@@ -78,14 +80,15 @@ impl ReplicaOptions {
 /// The rate limit and schedule of the scrubber.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ScrubOptions {
-    /// The limit of the read rate.
+    /// The maximum rate at which the scrubber reads from disk.
     pub bytes_per_second: NonZeroU64,
-    /// The longest time between the starts of two passes. With `None`, passes run only on request.
+    /// The maximum time between the starts of two scrubs. With `None`, the scrubber runs only on request.
     pub interval: Option<Duration>,
 }
 
 impl Default for ScrubOptions {
-    /// The rate is an eighth of what an entry-level cloud volume offers, and covers 1.3 TiB a day.
+    /// Scrubs at least daily at 16 MiB/s. That rate is an eighth of an entry-level cloud volume's throughput, and
+    /// covers 1.3 TiB a day.
     fn default() -> Self {
         let bytes_per_second = const { NonZeroU64::new(16 << 20).expect("it is not zero") };
         Self { bytes_per_second, interval: Some(Duration::from_secs(24 * 3_600)) }

@@ -23,11 +23,11 @@ use crate::handshake::{HANDSHAKE_TIMEOUT, Handshake, StartupStage};
 use crate::message_prefix::MessagePrefix;
 use crate::peers::Peers;
 
-/// The entire lineage request, and the prefix of its response. The request has no envelope, because another cluster
-/// would refuse it.
+/// The request for a node's restore history ([`Lineage`]), and the prefix of the response. The request is sent without
+/// an envelope (identity header), which another cluster would refuse.
 pub(crate) const LINEAGE_PREFIX: MessagePrefix = MessagePrefix(b"\xfflineage?\x01");
 const ROUND_PAUSE: Duration = Duration::from_millis(500);
-/// How long the first check waits for members that are opening their disks.
+/// How long the initial check for competing restores waits for members that are still opening their data directories.
 const OPENING_WAIT: Duration = Duration::from_secs(5);
 
 /// The nodes of a cluster, and of the clusters that it was restored from.
@@ -76,7 +76,7 @@ impl Lineage {
     }
 }
 
-/// Builds the response to a request for this node's lineage.
+/// Builds the response that lists the nodes of this cluster, and of the clusters that it was restored from.
 pub(crate) fn lineage_response(peers: &Peers) -> Bytes {
     LINEAGE_PREFIX.encode(&Lineage::from_peers(peers))
 }
@@ -84,10 +84,10 @@ pub(crate) fn lineage_response(peers: &Peers) -> Bytes {
 /// Why a restored node accepts no writes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreObstacle {
-    /// The first check has not finished.
+    /// The initial check for competing restores has not finished.
     #[error("this restored node is checking that none of its --members was restored too")]
     Checking,
-    /// A listed member belongs to another restore.
+    /// A node in `--members` belongs to a separate restore of the same ledger.
     #[error(
         "node {own} accepts no writes, because node {other} at {at} belongs to another restore of this ledger, and the same funds \
          could be spent on both. Restore on one machine only, and keep the node that has accepted writes, if any has. Stop the \
@@ -95,9 +95,9 @@ pub enum RestoreObstacle {
          restart the node that you keep"
     )]
     Conflict {
-        /// This node.
+        /// The id of this node.
         own: NodeId,
-        /// The node of the other restore.
+        /// The id of the node that belongs to the competing restore.
         other: NodeId,
         /// The other node's address in `--members`.
         at: Address,
@@ -109,8 +109,8 @@ pub enum RestoreObstacle {
 pub struct RestoreGuard(Arc<RwLock<Option<RestoreObstacle>>>);
 
 impl RestoreGuard {
-    /// Starts checking for competing restores, in the caller's task group. `transport` must send messages without an
-    /// envelope.
+    /// Starts checking for competing restores, in the caller's task group. `transport` must not add envelopes (identity
+    /// headers), which another cluster would refuse.
     pub(crate) fn start(
         peers: &Peers,
         configured_members: &BTreeMap<NodeId, Address>,
@@ -129,7 +129,7 @@ impl RestoreGuard {
         guard
     }
 
-    /// Why the node must not accept writes now.
+    /// Returns the reason why the node must not accept writes now, if any.
     pub fn obstacle(&self) -> Option<RestoreObstacle> {
         self.0.read().clone()
     }
@@ -138,7 +138,7 @@ impl RestoreGuard {
         *self.0.write() = obstacle;
     }
 
-    /// Polls the listed members for competing restores until a second voter has joined.
+    /// Polls the nodes in `--members` for competing restores until a second voter has joined.
     async fn check(self, peers: Peers, others: Vec<Address>, transport: Arc<dyn Transport>) {
         let (mut conflicts, began) = (BTreeMap::new(), Instant::now());
         while Lineage::from_peers(&peers).is_sole_restored_voter() {
@@ -147,7 +147,8 @@ impl RestoreGuard {
             let responses = join_all(others.iter().map(request_lineage)).await;
             let (local, mut is_opening) = (Lineage::from_peers(&peers), false);
             for (at, response) in others.iter().zip(responses).filter_map(|(at, response)| Some((at, response.ok()?))) {
-                // a node whose replica is not running yet responds with its handshake
+                // Detect a node that is still opening its disk, which responds with a handshake instead of its restore
+                // history.
                 if Handshake::try_from_slice(&response).is_ok_and(|handshake| handshake.stage == StartupStage::Opening)
                 {
                     is_opening = true;
@@ -189,7 +190,8 @@ mod tests {
 
     #[test]
     fn only_another_restore_of_the_same_ledger_is_a_conflict() {
-        // nodes 4 and 5 were a restore of nodes 1 to 3, and node 7 is a restore of them
+        // The cluster of nodes 4 and 5 was restored from a backup of nodes 1 to 3. Node 7 was then restored from a
+        // backup of nodes 4 and 5.
         let local = Lineage { learners: [8].into(), ..lineage(7, &[7], &[1, 2, 3, 4, 5]) };
         let table = [
             ("itself, at the address of an old member", local.clone(), false),

@@ -1,4 +1,4 @@
-//! Roles: what a node and a validator run, from their configuration to their shutdown.
+//! The lifecycle of node and validator processes, from configuration to shutdown.
 
 pub mod node;
 pub mod validator;
@@ -14,10 +14,10 @@ use serde::{Deserialize, Serialize};
 pub use node::RunningNode;
 pub use validator::RunningValidator;
 
-/// The line that a process prints once it serves: its addresses and its public key.
+/// The addresses and public key that a process prints once it is ready to serve requests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ready {
-    /// `node` or `validator`.
+    /// The role of the process: `node` or `validator`.
     pub role: String,
     /// The node id, or `None` for a validator.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -38,7 +38,7 @@ pub struct Ready {
 
 /// Placeholder for this machine's name in an advertised address.
 const HOSTNAME_PLACEHOLDER: &str = "{hostname}";
-/// The kernel's file with the host name; in a container, the container's.
+/// The kernel file that contains the host name of this machine or container.
 const HOSTNAME_FILE: &str = "/proc/sys/kernel/hostname";
 
 /// The address that others connect to, for a socket bound at `bound`.

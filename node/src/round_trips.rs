@@ -13,13 +13,13 @@ use sequencer::{Members, NodeId, Status};
 pub(crate) const RTT_MS_MAX: u64 = 500;
 /// The number of probe results that are retained per member.
 const SAMPLES_PER_MEMBER: usize = 10;
-/// A member that is at most this far away counts as being in the same region.
+/// The maximum round-trip time at which a member is considered to be in the same region.
 pub(crate) const SAME_REGION_RTT_MAX: Duration = Duration::from_millis(10);
 
 /// The latest probe results of each member, oldest first. `None` is a probe without a response.
 type ProbeResults = BTreeMap<NodeId, VecDeque<Option<Duration>>>;
 
-/// The measured round trips of one node. Clones share them.
+/// The measured round-trip times from this node to the other members. Clones share the measurements.
 #[derive(Debug, Clone, Default)]
 pub struct RoundTrips(Arc<Mutex<ProbeResults>>);
 
@@ -46,8 +46,8 @@ impl RoundTrips {
         responding.filter_map(|(node, samples)| Some((*node, *samples.iter().flatten().min()?))).collect()
     }
 
-    /// The network's share of the time that a write through this node takes. A follower assumes that the leader is as far from a
-    /// quorum as it is itself.
+    /// Estimates the network latency of committing a write through this node. A follower uses its own round-trip time
+    /// to a quorum as the estimate for the leader's.
     pub(crate) fn commit_delay(&self, status: &Status) -> Duration {
         let (by_member, voters) = (self.by_member(), &status.members.voters);
         let mut to_voters: Vec<Duration> = voters.keys().filter_map(|voter| by_member.get(voter).copied()).collect();
@@ -56,13 +56,14 @@ impl RoundTrips {
         to_quorum.into_iter().chain(status.leader.as_ref().and_then(|leader| by_member.get(&leader.id))).sum()
     }
 
-    /// A warning if a member has been consistently further away than the timers allow.
+    /// Returns a warning if the round-trip time to a member consistently exceeds `tolerated`, the time that the Raft
+    /// timers allow.
     pub(crate) fn warning(&self, tolerated: Duration) -> Option<String> {
         let results = self.results();
         let measured = results.iter().filter(|(_, samples)| samples.iter().flatten().count() > SAMPLES_PER_MEMBER / 2);
         let (rtt, node) =
             measured.filter_map(|(node, samples)| Some((*samples.iter().flatten().min()?, *node))).max()?;
-        // a probe also includes the time to handle it
+        // Allow a margin, because a measured round trip includes the peer's time to handle the probe.
         (rtt > tolerated + SAME_REGION_RTT_MAX).then(|| {
             let setting =
                 u64::try_from(rtt.as_millis().next_multiple_of(50)).ok().filter(|millis| *millis <= RTT_MS_MAX);

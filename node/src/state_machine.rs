@@ -1,7 +1,7 @@
 //! The ledger as the sequencer's state machine: applies entries and reports their outcomes.
 //!
-//! Invariant: the position of the last entry is stored together with its effects, so a restart resumes exactly after what is
-//! stored. Background flushes write net changes; the first one that fails stops the node.
+//! Invariant: the last applied entry's position is stored atomically with its effects, so a restart resumes at exactly
+//! the next entry. Background flushes write the net changes, and a failed flush stops the node.
 
 mod lookahead;
 
@@ -36,7 +36,7 @@ pub trait Observer: Send + Sync + 'static {
     fn applied(&self, index: u64, entry: &AppliedEntry, began: Instant);
 }
 
-/// The ledger's state behind the sequencer's interface.
+/// The Raft state machine, which applies committed log entries to the ledger state.
 pub struct LedgerMachine {
     state: Arc<LedgerState>,
     compute: Arc<dyn Compute>,
@@ -65,29 +65,31 @@ struct BackgroundFlush {
 /// accumulate the same rows, so with a fixed threshold they would flush simultaneously and none would run at full
 /// speed.
 const FLUSH_THRESHOLD_PERCENT: std::ops::Range<usize> = 70..130;
-/// The amount of unflushed changes at which applying waits for the running flush, as a percentage of the nominal flush
-/// threshold.
+/// The limit on unflushed changes, as a percentage of the nominal flush threshold. At this limit, the node stops
+/// applying entries until the running flush frees memory.
 const FILL_PERCENT_MAX: usize = 220;
 const _: () = assert!(
     FLUSH_THRESHOLD_PERCENT.end < FILL_PERCENT_MAX,
     "a background flush starts before applying has to wait for one"
 );
-/// An entry up to this size, a full bundle of unbatched transactions, is applied by one thread. Preparing, resolving and hashing
-/// in parallel would each wake other threads for less than a millisecond of work.
+/// The maximum size of a log entry that is applied on a single thread, which fits a full bundle of unbatched
+/// transactions. Up to this size, each parallel phase would wake other threads for less than a millisecond of work.
 const SERIAL_BYTES_MAX: usize = 96 * 1024;
-/// An entry up to this size, about forty transactions, is not worth preparing in advance on a worker thread.
+/// The maximum size of a log entry that is decoded and checked inline, about forty transactions. Only larger entries
+/// are worth handing to a worker thread in advance.
 pub const INLINE_BYTES_MAX: usize = 16 * 1024;
-/// The maximum admission delay per bundle, reached just before applying would have to wait for a flush.
+/// The longest time by which the gateway delays a bundle when flushes fall behind. The delay reaches this value just
+/// before the node stops applying entries.
 const ADMISSION_DELAY_MAX: Duration = Duration::from_millis(400);
 /// The maximum number of entries whose certificates are verified together. It is small enough for the state to cache
 /// the certificates of several validators.
 const VERIFICATION_BATCH_ENTRIES_MAX: usize = 32;
-/// A replica that gets this many entries at once is catching up. It applies them at a reduced priority, because commits need only
-/// its log.
+/// A replica that receives at least this number of committed entries at once is considered to be catching up. It
+/// applies them at reduced priority, because new commits depend only on its log writes.
 const BACKLOG_ENTRIES_MIN: usize = 128;
 
-/// How long a gateway holds back each bundle while flushes fall behind. The delay grows with the cube of the excess, so that the rate
-/// settles at what the disk can take.
+/// Returns how long the gateway delays each bundle while flushes fall behind. The delay grows with the cube of the
+/// excess unflushed data, so that throughput settles at a rate that the disk can sustain.
 pub(crate) fn admission_delay(memory_percent: usize) -> Option<Duration> {
     let excess = memory_percent.min(FILL_PERCENT_MAX).checked_sub(FLUSH_THRESHOLD_PERCENT.end)?;
     let percent = u32::try_from(100 * excess / (FILL_PERCENT_MAX - FLUSH_THRESHOLD_PERCENT.end)).ok()?;
@@ -180,8 +182,9 @@ impl LedgerMachine {
         Ok(())
     }
 
-    /// Checks that a membership change on a governed ledger only moves towards the voters that the governors signed.
-    /// Raft has used the entry since it was appended, so a replica cannot skip an invalid change and stops instead.
+    /// Checks that a membership change on a governed ledger only moves towards the voter set that the governors signed.
+    /// An invalid change stops the replica. It cannot be skipped, because Raft adopts a membership as soon as it is
+    /// appended.
     fn check_members(&self, next: Applied) -> Result<(), MachineFault> {
         let Some(settings) = self.state.governed_settings().filter(|_| !is_injected(InjectedBug::VotersUnchecked))
         else {
@@ -207,7 +210,8 @@ impl LedgerMachine {
                 );
             }
             for step in group.chunks(if is_catching_up { ahead } else { 1 }) {
-                // a node that restarts or lags did not prepare these entries when they were appended
+                // Have worker threads decode and check the upcoming entries. A restarted or lagging node did not do so
+                // when the entries were appended.
                 for later in entries.iter().skip(responses.len() + 1).take(step.len() - 1 + ahead) {
                     if let EntryKind::Entry(bytes) = &later.kind {
                         self.lookahead.schedule(later.id.index, bytes);
@@ -295,8 +299,8 @@ impl LedgerMachine {
             *head = applied.head;
             changed
         });
-        // the head is published before the observer responds to clients, because a client may submit again immediately
-        // and rely on that head
+        // Notify the observer only after the head is published. The observer responds to clients, which may submit
+        // again immediately and rely on that head.
         self.observer.applied(index, applied, began);
         proposer_response(applied)
     }
@@ -322,12 +326,13 @@ impl LedgerMachine {
         let (state, flush) = (Arc::clone(&self.state), Arc::clone(&self.flush));
         let (space_sender, space_receiver) = mpsc::channel();
         self.compute.execute(Box::new(move || {
-            // the receiver is dropped once applying has resumed
+            // Ignore send errors, because the applying thread drops the receiver once it has resumed.
             if let Err(fault) = state.flush_for_room(&|| space_sender.send(()).unwrap_or_default()) {
                 *flush.fault.lock() = Some(machine_fault(fault));
             }
         }));
-        // without a message, the flush has failed or the node is stopping
+        // Wait until the flush has freed space. The channel closes without a message if the flush fails or the node is
+        // stopping.
         space_receiver.recv().unwrap_or_default();
     }
 
@@ -342,9 +347,10 @@ impl LedgerMachine {
             self.flush.threshold_percent.store(draw_threshold(&*self.entropy), Ordering::Relaxed);
             let (state, flush) = (Arc::clone(&self.state), Arc::clone(&self.flush));
             self.compute.execute(Box::new(move || {
-                // the applying thread or a snapshot may have flushed in the meantime
+                // Check again that a flush is due, because the applying thread or a snapshot may have flushed in the
+                // meantime.
                 let is_due = state.fill_percent() >= FLUSH_THRESHOLD_PERCENT.start || state.has_pending_export();
-                // a flush that starts late already delays admission, so it does not yield
+                // Run an overdue flush at normal priority, because it is already delaying the admission of new bundles.
                 let is_late = state.memory_percent() >= FLUSH_THRESHOLD_PERCENT.end;
                 if is_due && let Err(fault) = with_reduced_priority_if(!is_late, || state.flush_paced()) {
                     *flush.fault.lock() = Some(machine_fault(fault));
@@ -357,7 +363,7 @@ impl LedgerMachine {
     }
 }
 
-/// Returns the payload of an ordinary entry, unless it is longer than `bytes_max`.
+/// Returns a log entry's payload, or `None` for a blank entry, a membership entry or a payload longer than `bytes_max`.
 fn small_entry_payload(entry: &CommittedEntry, bytes_max: usize) -> Option<&[u8]> {
     match &entry.kind {
         EntryKind::Entry(bytes) if bytes.len() <= bytes_max => Some(bytes),
@@ -365,7 +371,7 @@ fn small_entry_payload(entry: &CommittedEntry, bytes_max: usize) -> Option<&[u8]
     }
 }
 
-/// Describes the first membership change that does not move towards the signed set of voters.
+/// Describes the first addition, promotion or removal of a node that contradicts the governor-signed set of voters.
 fn unsigned_membership_change(before: &Members, after: &Members, signed: &BTreeMap<NodeId, Party>) -> Option<String> {
     let is_added_or_promoted = |node: &NodeId| {
         before.address(*node).is_none() || (after.voters.contains_key(node) && !before.voters.contains_key(node))
@@ -427,7 +433,7 @@ impl Machine for LedgerMachine {
         if entry.len() <= self.lookahead.inline_bytes_max && index == self.next_index.load(Ordering::Relaxed) {
             let (state, entry) = (Arc::clone(&self.state), entry.clone());
             drop(seams::tasks::spawn(async move {
-                // the tasks that send the entry to the followers run first
+                // Yield first, so that the tasks that replicate the entry to the followers are not delayed.
                 tokio::task::yield_now().await;
                 Stage::Prepare.measure(|| state.precompute(entry));
             }));

@@ -1,10 +1,10 @@
 //! Transfers ledger state between nodes. On a governed ledger, a node does not trust a state that only one member has
 //! signed (docs/decisions/0015-co-signed-state-transfer.md).
 //!
-//! The [`gate`] defers the leader's snapshot, and also its log entries if this node is empty. The node then finds the
-//! members that it trusts ([`cosigners`]), and asks the leader to have all members export their state. Each member
-//! hashes its export and signs the hashes ([`serve`]), and the node [`fetch`]es the rows that two members have
-//! co-signed. A repair of corrupt tables uses the same transfer.
+//! The [`gate`] module defers the leader's snapshot, and also the leader's log entries if this node is empty. The node
+//! then finds the members that it trusts ([`cosigners`]), and asks the leader to make all members export their state.
+//! Each member signs the hashes of its export ([`serve`]), and the node downloads the rows that two members have signed
+//! ([`fetch`]). A repair of corrupt tables uses the same transfer.
 //!
 //! Invariant: a node derives its trusted peers from its own state, the governors' signatures and its settings, and
 //! never from an offered state.
@@ -47,7 +47,7 @@ pub(crate) struct StateTransferDependencies {
     pub(crate) sequencer: Sequencer,
     pub(crate) state: Arc<LedgerState>,
     pub(crate) peers: Peers,
-    /// Carries messages without an envelope.
+    /// The raw transport, which sends messages without an envelope (the header that identifies sender and recipient).
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) compute: Arc<dyn Compute>,
 }
@@ -55,7 +55,8 @@ pub(crate) struct StateTransferDependencies {
 /// Fetches co-signed states for this node, and serves this node's state to its peers.
 pub(crate) struct StateTransfer {
     dependencies: StateTransferDependencies,
-    /// The leader's newest deferred offer of a snapshot or of initial log entries.
+    /// The leader's latest attempt to send a snapshot or the first log entries, which this node has deferred until it
+    /// has a co-signed state.
     deferred_offer: watch::Sender<Option<StateOffer>>,
     /// The time and result of the last query to the members about whether the ledger has governors. The lock is held
     /// during a query.
@@ -87,7 +88,7 @@ impl StateTransfer {
         state_transfer
     }
 
-    /// Why this node waits for a state, and what to do.
+    /// Returns a warning, with the cause and remedy, if this node is waiting for a trusted copy of the ledger state.
     pub(crate) fn warning(&self) -> Option<String> {
         self.needed_offer()?;
         let obstacle = self.dependencies.fetcher.activity.lock().clone()?;

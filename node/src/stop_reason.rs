@@ -1,4 +1,5 @@
-//! Why a replica stops or cannot start. Its owner decides by the [`StopReason`] alone whether to repair the tables or to exit.
+//! The reasons why a replica stops or cannot start. The [`StopReason`] alone determines whether the node repairs its
+//! tables or exits.
 
 use sequencer::{FatalFault, StartFault};
 use state::StateFault;
@@ -29,7 +30,7 @@ pub enum StopReason {
     /// The replica could keep running, but the cluster can now spare it for a repair.
     #[error("the replica restarts to repair its tables")]
     PlannedRepair,
-    /// The replica cannot continue on its tables.
+    /// The replica cannot continue, because its tables are corrupt.
     #[error("{0}")]
     CorruptTables(String),
     /// The replica's ledger differs from that of the majority.

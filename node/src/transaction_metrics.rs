@@ -1,5 +1,5 @@
-//! The metrics of transactions: how long each stage takes, what was ordered without effect, and why transactions were
-//! rejected. Gateway, state machine and servers share the counters; [`crate::metrics`] exports them.
+//! Transaction metrics: stage latencies, outcomes and rejection reasons. The gateway, the state machine and the servers
+//! share the counters, and [`crate::metrics`] exports them.
 
 use ledger::apply::PolicyRefusal;
 use ledger::policy::AuthorizationFault;
@@ -28,7 +28,7 @@ pub struct StageDurations {
 }
 
 impl StageDurations {
-    /// The stages with their names, in the order in which a transaction passes them.
+    /// Returns each stage's metric label and durations, in processing order.
     pub const fn named(&self) -> [(&'static str, &Durations); 6] {
         [
             ("admission", &self.admission),
@@ -41,7 +41,7 @@ impl StageDurations {
     }
 }
 
-/// Counts rejections caused by a conflict with an earlier transaction, by the kind of input that was already spent.
+/// Counts the rejections for an already spent input, grouped by the kind of input.
 #[derive(Debug, Default)]
 pub struct LostRaces {
     position: Counter,
@@ -51,7 +51,7 @@ pub struct LostRaces {
 }
 
 impl LostRaces {
-    /// The counters with their names.
+    /// Returns each counter with its metric label.
     pub const fn named(&self) -> [(&'static str, &Counter); 4] {
         [
             ("position", &self.position),
@@ -78,7 +78,7 @@ impl LostRaces {
     }
 }
 
-/// Transactions that the signing policies did not admit, by reason.
+/// Counts the transactions that signing policies refused, by reason.
 #[derive(Debug, Default)]
 pub struct PolicyRefusalCounts {
     retired: Counter,
@@ -89,7 +89,7 @@ pub struct PolicyRefusalCounts {
 }
 
 impl PolicyRefusalCounts {
-    /// The counters with their names.
+    /// Returns each counter with its metric label.
     pub const fn named(&self) -> [(&'static str, &Counter); 5] {
         [
             ("retired", &self.retired),
@@ -107,7 +107,7 @@ impl PolicyRefusalCounts {
             PolicyRefusal::Signer { fault: AuthorizationFault::ForeignKey(_), .. } => self.foreign_key.add(1),
             PolicyRefusal::Signer { fault: AuthorizationFault::ShortQuorum(_), .. } => self.short_quorum.add(1),
             PolicyRefusal::Change(_) => self.change.add(1),
-            // in an atomic group, only the transaction at fault is counted
+            // Skip the other members of an atomic group, so that only the transaction at fault is counted.
             PolicyRefusal::GroupMember(_) => {}
         }
     }
@@ -115,7 +115,7 @@ impl PolicyRefusalCounts {
 
 /// The lowest rejection code.
 const FIRST_CODE: u16 = 100;
-/// The number of codes that have a counter.
+/// The number of rejection codes that have a counter.
 const CODE_COUNT: u16 = 128;
 
 const _: () = {
@@ -127,7 +127,7 @@ const _: () = {
     }
 };
 
-/// Rejections by code; the code is the counter's index.
+/// Counts rejected transactions, with one counter per rejection code.
 #[derive(Debug)]
 pub struct RejectionCounts {
     by_code: Vec<Counter>,
@@ -144,34 +144,34 @@ impl RejectionCounts {
         self.by_code.get(usize::from(code.checked_sub(FIRST_CODE)?))
     }
 
-    /// The code, name and count of every rejection.
+    /// Returns the code, name and count of each rejection reason.
     pub fn named(&self) -> impl Iterator<Item = (u16, &'static str, u64)> {
         let count = |code| self.counter(code).map_or(0, Counter::get);
         CATALOGUE.iter().map(move |entry| (entry.code, entry.name, count(entry.code)))
     }
 }
 
-/// The counts of this replica's applied entries.
+/// Counts the outcomes of the transactions and bundles that this replica has applied.
 #[derive(Debug, Default)]
 pub struct OrderedCounts {
-    /// Transactions that took effect.
+    /// The number of committed transactions.
     pub committed: Counter,
-    /// Transactions that were ordered and then rejected.
+    /// The number of transactions that were sequenced and then rejected.
     pub rejected: Counter,
-    /// Bundles without a new transaction, or with invalid certificates.
+    /// The number of bundles without effect, because they had no new transaction or had invalid certificates.
     pub void_bundles: Counter,
 }
 
-/// The metrics that the stages of a node share. Recording takes no lock.
+/// The transaction metrics that a node's gateway, state machine and servers share. Recording takes no lock.
 #[derive(Debug, Default)]
 pub struct TransactionMetrics {
-    /// Durations by stage.
+    /// The time that transactions spend in each processing stage.
     pub stages: StageDurations,
     /// Rejections returned by this gateway.
     pub rejections: RejectionCounts,
     /// The rejections caused by a conflict with an earlier transaction.
     pub lost_races: LostRaces,
-    /// Transactions of this gateway that the signing policies did not admit.
+    /// The transactions submitted to this gateway that signing policies refused.
     pub policy_refusals: PolicyRefusalCounts,
     /// Results of the entries that this replica applied.
     pub ordered: OrderedCounts,
@@ -186,7 +186,7 @@ impl TransactionMetrics {
         self.lost_races.count(rejection, transaction);
     }
 
-    /// Counts an applied bundle with these new transactions.
+    /// Counts the outcomes of an applied bundle. `records` lists the transactions that the bundle added to the log.
     pub(crate) fn record_applied_bundle(&self, records: &[OutcomeRecord]) {
         let count = |length: usize| saturating::to_u64(length);
         let committed = records.iter().filter(|record| record.outcome.is_committed()).count();

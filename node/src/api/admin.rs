@@ -58,7 +58,8 @@ pub enum ChangeResult {
     Redirect(Leader),
 }
 
-/// The configuration changes that modify a key set (validators or provers), and the wording for its threshold.
+/// The operations that edit a key set, so that validators and provers can share the same code. Also contains the
+/// threshold's name for operator messages.
 struct KeySetOperations {
     add: fn(Vec<Party>) -> ConfigurationChange,
     require: fn(u16) -> ConfigurationChange,
@@ -66,7 +67,7 @@ struct KeySetOperations {
     threshold_label: &'static str,
 }
 
-/// The requested changes to a set of keys.
+/// An operator's requested changes to the validator or prover keys and their threshold.
 struct KeyChange {
     add: Vec<Party>,
     remove: Vec<Party>,
@@ -95,7 +96,7 @@ impl Api {
     /// Applies a membership change if this node is the leader, and otherwise redirects to the leader.
     ///
     /// # Errors
-    /// If the change would be unsafe, or there is no leader.
+    /// Fails if the change would be unsafe, or there is no leader.
     pub async fn change_members(&self, change: &MemberChange) -> Result<ChangeResult, Problem> {
         self.require_initialized()?;
         let replica = self.replica()?;
@@ -125,7 +126,7 @@ impl Api {
     /// Starts a snapshot of this node's state.
     ///
     /// # Errors
-    /// If the node has stopped.
+    /// Fails if the node has stopped.
     pub async fn snapshot(&self) -> Result<String, Problem> {
         let triggered = self.replica()?.sequencer().trigger_snapshot().await;
         triggered.map_err(|reason| Problem::new(ProblemKind::ShuttingDown, reason))?;
@@ -138,7 +139,8 @@ impl Api {
     /// Adds and removes validators, and sets how many certificates a bundle needs. Safe to repeat.
     ///
     /// # Errors
-    /// If bundles would need more certificates than there are validators, or no leader confirms the change.
+    /// Fails if the required number of certificates would exceed the number of validators, or no leader confirms the
+    /// change.
     pub async fn configure_validators(
         &self,
         add: Vec<Party>,
@@ -181,7 +183,7 @@ impl Api {
     /// Adds and removes provers, and sets how many must agree on a batch. Safe to repeat.
     ///
     /// # Errors
-    /// If more provers would have to agree than there are, or no leader confirms the change.
+    /// Fails if the required number of provers would exceed the number configured, or no leader confirms the change.
     pub async fn configure_provers(
         &self,
         add: Vec<Party>,
@@ -200,7 +202,8 @@ impl Api {
         self.change_keys(&kind, &set.keys, set.required, KeyChange { add, remove, required }).await
     }
 
-    /// Adds keys first and removes keys last, so that enough are configured at any time.
+    /// Applies a change to the validator or prover keys, and returns a summary. Keys are added first and removed last,
+    /// so that the threshold can be met at every step.
     async fn change_keys(
         &self,
         kind: &KeySetOperations,
@@ -238,7 +241,8 @@ impl Api {
         self.refuse_unsigned()?;
         match self.replica()?.configure(change, Instant::now() + CHANGE_TIMEOUT).await {
             Ok(()) => Ok(()),
-            // The change also has no effect if governors were appointed in the meantime.
+            // The value may already be set, or governors may have been appointed concurrently and blocked the change.
+            // Check for governors again before reporting success.
             Err(ConfigureFault::NoEffect) => {
                 self.await_freshness(Consistency::Linearizable).await?;
                 self.refuse_unsigned()
@@ -316,8 +320,8 @@ async fn apply_change(api: &Api, replica: &Replica, change: &MemberChange) -> Re
     }
 }
 
-/// Refuses a new member that holds another cluster's data. A node that has not started yet cannot be checked, so it is
-/// accepted and a note for the operator is returned.
+/// Refuses to add a node whose disk contains another cluster's data. If the node does not respond and so cannot be
+/// checked, accepts it and returns a warning for the operator.
 async fn check_history(api: &Api, replica: &Replica, change: &MemberChange) -> Result<&'static str, MemberFault> {
     let MemberChange::AddLearner { node, address } = change else { return Ok("") };
     if replica.sequencer().status().members.address(*node).is_some() || is_injected(InjectedBug::JoinUnchecked) {
@@ -349,8 +353,8 @@ async fn check_history(api: &Api, replica: &Replica, change: &MemberChange) -> R
     )))
 }
 
-/// Removes a former node's key from the validators, unless that would leave fewer than required. Returns the end of the message
-/// to the operator.
+/// Removes a former node's key from the validator set, unless too few validators would remain or governors must sign
+/// the change. Returns a sentence to append to the operator's message.
 async fn retire_key(replica: &Replica, node: NodeId) -> Result<&'static str, MemberFault> {
     let configuration = replica.state().configuration();
     let certifies = |key: &&Party| configuration.validators.keys.contains(key);

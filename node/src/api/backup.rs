@@ -1,7 +1,7 @@
 //! Serves backups by streaming a durable snapshot of the ledger at the client's pace.
 //!
-//! Any member can serve a backup. The cost to the sequencer is that of a snapshot, and the files are read in the
-//! background. The snapshot stays on disk until the client has received it or has disconnected.
+//! Any member can serve a backup. It affects transaction processing no more than a snapshot does, because the files are
+//! read in the background. The snapshot stays on disk until the client has received it or has disconnected.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,10 +18,10 @@ use super::status::role_name;
 use super::streams::{send, stream_until_disconnected};
 use super::{Api, faults};
 
-/// The size of each piece that is read and sent. Together with the one buffered piece, this bounds a backup's memory
-/// use.
+/// The size of the chunks in which a snapshot file is read and sent, in bytes. Together with the stream's buffer limit,
+/// it bounds a backup's memory use.
 const PIECE_BYTES: usize = 1024 * 1024;
-/// The maximum number of pieces buffered for the client.
+/// The maximum number of backup stream messages that are buffered for a slow client.
 const BUFFERED_PIECES_MAX: usize = 1;
 
 type Sender = mpsc::Sender<Result<wire::BackupPart, Problem>>;
@@ -31,7 +31,7 @@ impl Api {
     /// `known_hashes` are listed but not sent.
     ///
     /// # Errors
-    /// If the node belongs to no cluster yet, or is already sending a backup.
+    /// Fails if the node does not belong to a cluster yet, or is already sending a backup.
     pub fn backup(
         &self,
         known_hashes: BTreeSet<Bytes>,

@@ -1,4 +1,5 @@
-//! The node's list of health conditions (docs/operating/health.md). To add one, add a line to [`Api::check_faults`].
+//! Evaluates the node's health conditions (see docs/operating/health.md). New conditions belong in
+//! [`Api::check_faults`].
 
 use proto::{Problem, ProblemKind};
 use service::health::{HealthMonitor, HealthReport, ProcessHealth};
@@ -11,7 +12,7 @@ use crate::replica::Replica;
 use crate::restore_guard::RestoreObstacle;
 
 impl Api {
-    /// The source of the node's readiness probe, health metrics and health log.
+    /// Creates the monitor that evaluates the node's health conditions for the readiness probe, metrics and log.
     pub fn health_monitor(&self) -> HealthMonitor {
         let api = self.clone();
         HealthMonitor::new(self.process_health().clone(), move |report| {
@@ -23,7 +24,8 @@ impl Api {
                 report.add_not_ready(name, Some(state.to_string()));
             }
             let notices = api.replica().map(|replica| api.cluster_warnings(replica)).unwrap_or_default();
-            // The notices may contain heads and keys, so they appear only in the node status.
+            // Report only a generic summary here. The full warnings may contain heads and keys, so they appear only in
+            // the node status.
             let summary = "the node has warnings about its cluster: `seriatim admin status` shows them";
             report.add_warning("cluster_warning", (!notices.is_empty()).then(|| summary.to_owned()));
         })
@@ -44,8 +46,7 @@ impl Api {
         warnings.extend(
             self.fault_report().active_conditions().map(|condition| format!("node {node}: {}", condition.message)),
         );
-        // These conditions concern the whole ledger. They name no node, so that the cluster status shows each only
-        // once.
+        // Add the ledger-wide conditions without a node id, so that the cluster status shows each of them only once.
         let mut shared = HealthReport::default();
         self.check_proofs(&mut shared);
         self.check_restore_hold(&mut shared);
@@ -59,14 +60,14 @@ impl Api {
         &self.0.process_health
     }
 
-    /// Refuses a request that needs the leader while only other nodes can reach it, so that the client fails over at once.
+    /// Fails if this node cannot reach the leader but other nodes can, so that the client fails over immediately.
     pub(super) fn refuse_unreachable_leader(&self) -> Result<(), Problem> {
         let fault = self.replica()?.connectivity().faults().leader.filter(|fault| fault.impact == FaultImpact::Local);
         fault.map_or(Ok(()), |fault| Err(faults::no_leader(fault.message)))
     }
 
-    /// Refuses a submission while validator certificates have been unavailable for some time, instead of letting it
-    /// time out with an unknown outcome.
+    /// Refuses a submission if too few validators have been reachable for a sustained period. The submission would
+    /// otherwise time out with an unknown outcome.
     pub(super) fn refuse_without_validators(&self) -> Result<(), Problem> {
         let replica = self.replica()?;
         let fault = replica.connectivity().faults().certificates;
@@ -80,9 +81,10 @@ impl Api {
         report
     }
 
-    /// Reports this node's health conditions other than its state in the cluster. The status shows the first condition
-    /// that fails readiness as the node's health, and every active condition as a warning. No condition fails the
-    /// liveness or startup probe.
+    /// Adds this node's fault conditions, such as stalled replication or a slow disk, to `report`.
+    ///
+    /// Conditions are added in priority order, because the first one that fails readiness is shown as the node's
+    /// health. Active conditions also appear as warnings, but never fail the liveness or startup probe.
     fn check_faults(&self, report: &mut HealthReport) {
         let replica = self.replica().ok();
         report.add_not_ready("replication_stalled", self.replication_stall().map(|stall| stall.to_string()));

@@ -19,16 +19,17 @@ use super::{Api, Reader, faults};
 const SUBTREES_MAX: usize = 256;
 
 impl Api {
-    /// Which batches are proved and archived.
+    /// Returns a report of which batches have been proved and archived.
     ///
     /// # Errors
-    /// If the requested freshness is not reached.
+    /// Fails if the node cannot reach the requested read consistency in time.
     pub async fn coverage(&self, consistency: Consistency) -> Result<Coverage, Problem> {
         self.await_freshness(consistency).await?;
         Ok(self.replica()?.state().coverage())
     }
 
-    /// The roots of complete subtrees of the Merkle log, or `None` for those that are pruned or not complete yet.
+    /// Returns the root hash of each requested subtree of the Merkle log. An entry is `None` if its subtree is pruned
+    /// or incomplete.
     ///
     /// # Errors
     /// Fails if too many subtrees are requested, the reader may not read evidence, or the disk fails.
@@ -43,7 +44,7 @@ impl Api {
     /// Sets whether pruning may delete batches that the required provers have not attested. Safe to repeat.
     ///
     /// # Errors
-    /// If protocol 10 is not active, the change needs governors, or no leader confirms it.
+    /// Fails if protocol 10 is not active, the change needs governors' signatures, or no leader confirms it.
     pub async fn set_prune_unattested(&self, is_allowed: bool) -> Result<String, Problem> {
         self.require_protocol(Protocol::PRUNING_WAITS, "pruning waits for provers").await?;
         self.ensure_setting(Setting::PruneUnattested(is_allowed).change()).await?;
@@ -60,7 +61,7 @@ impl Api {
     /// Sets whether pruning may delete batches that the archive has not stored. Safe to repeat.
     ///
     /// # Errors
-    /// If protocol 12 is not active, the change needs governors, or no leader confirms it.
+    /// Fails if protocol 12 is not active, the change needs governors' signatures, or no leader confirms it.
     pub async fn set_prune_unarchived(&self, is_allowed: bool) -> Result<String, Problem> {
         self.require_protocol(Protocol::COVERAGE, "pruning can wait for the archive").await?;
         self.ensure_setting(Setting::PruneUnarchived(is_allowed).change()).await?;
@@ -77,7 +78,8 @@ impl Api {
     /// Lets attestation and pruning continue past unproved batches. Safe to repeat.
     ///
     /// # Errors
-    /// If the batches are not a gap or are still in the history, the change needs governors, or no leader confirms it.
+    /// Fails if the batches are not a proof gap or are still within the retention period. Also fails if the change
+    /// needs governors' signatures, or no leader confirms it.
     pub async fn acknowledge_gap(&self, first_batch: u64, last_batch: u64) -> Result<String, Problem> {
         self.require_protocol(Protocol::COVERAGE, "gaps are tracked").await?;
         let batches = BatchSet::from(first_batch..=last_batch);
@@ -89,8 +91,8 @@ impl Api {
         Ok(format!("acknowledged as unproved: {batches}. Status and audits will always list this gap"))
     }
 
-    /// Refuses an invalid acknowledgement of a proof gap. Replicas cannot check this when they apply it, because a
-    /// batch must not depend on attestations.
+    /// Checks that `batches` may be acknowledged as a proof gap. The check runs before the change is proposed, because
+    /// the result of applying a batch must not depend on attestations.
     pub(super) fn check_acknowledgement(&self, batches: &BatchSet) -> Result<(), Problem> {
         let state = self.replica()?.state();
         let (gaps, acknowledged) = (state.coverage().gaps, state.governance([]).settings.acknowledged_gaps);
@@ -113,10 +115,11 @@ impl Api {
         ))
     }
 
-    /// Records what the archive has stored. Nothing is written to the log unless pruning waits for these batches.
+    /// Records the range of batches that the archive has stored. A log entry is written only if pruning is waiting for
+    /// those batches to be archived.
     ///
     /// # Errors
-    /// If the archive belongs to another cluster, or no leader confirms the entry.
+    /// Fails if the archive belongs to another cluster, or no leader confirms the log entry.
     pub async fn confirm_archive(&self, request: &wire::ConfirmArchiveRequest) -> Result<(), Problem> {
         self.await_freshness(Consistency::Linearizable).await?;
         if request.incarnation != self.incarnation_bytes() {

@@ -18,17 +18,18 @@ use super::Api;
 
 /// How often a backup process reports to the nodes.
 pub const BACKUP_REPORT_INTERVAL: Duration = Duration::from_secs(5);
-/// A backup process that has not reported for this long counts as stopped. The limit allows for several lost reports.
+/// The time without a report after which a backup process is considered stopped. It allows for several lost reports.
 pub const BACKUP_REPORT_AGE_MAX: Duration = Duration::from_secs(30);
 /// How long a member may take to send its status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The report of the backup process with the most recent backup, and when the report arrived.
+/// The latest status report from a backup process, and its arrival time. If several processes report, the one with the
+/// newest backup is used.
 #[derive(Debug, Default)]
 pub(super) struct BackupReports(Mutex<Option<(wire::BackupReport, Instant)>>);
 
 impl BackupReports {
-    /// If several processes report, the one with the most recent backup wins for as long as it keeps reporting.
+    /// Stores a backup process's report, unless a process with a more recent backup is still reporting.
     fn add(&self, mut report: wire::BackupReport, now: Instant) {
         let mut stored = self.lock();
         if let Some((earlier, received)) = &*stored
@@ -37,7 +38,8 @@ impl BackupReports {
             if now.duration_since(*received) <= BACKUP_REPORT_AGE_MAX {
                 return;
             }
-            // a restarted process knows of no backup until it completes one
+            // Carry over the last known backup, because a restarted backup process reports none until it completes a
+            // new backup.
             if report.complete_until_ms == 0 {
                 (report.complete_until_ms, report.batch) = (earlier.complete_until_ms, earlier.batch);
             }
@@ -83,7 +85,7 @@ impl Api {
     /// Records the state of a backup process.
     ///
     /// # Errors
-    /// If the process backs up another cluster.
+    /// Fails if the reporting process backs up another cluster.
     pub fn report_backup(&self, report: wire::BackupReport) -> Result<(), Problem> {
         self.require_initialized()?;
         if report.complete_until_ms > 0 && report.incarnation != self.incarnation_bytes() {
@@ -101,7 +103,7 @@ impl Api {
     /// The status of every member, or the reason why this node cannot get it.
     ///
     /// # Errors
-    /// While the node is starting, or if it belongs to no cluster.
+    /// Fails while the node is starting, or if it does not belong to a cluster.
     pub async fn cluster_status(&self) -> Result<wire::ClusterStatus, Problem> {
         self.require_initialized()?;
         let local_status = &self.node_status().await?;
@@ -142,7 +144,7 @@ impl Api {
     }
 }
 
-/// The active conditions of a process, and the expiry of its TLS certificate.
+/// Builds the wire message with a process's active health conditions and the expiry time of its TLS certificate.
 #[must_use]
 pub fn health_details(report: &HealthReport, identity: Option<&tls::Identity>) -> wire::HealthDetails {
     let conditions = report
@@ -155,7 +157,7 @@ pub fn health_details(report: &HealthReport, identity: Option<&tls::Identity>) -
     }
 }
 
-/// A duration in milliseconds, as on the wire.
+/// Converts a duration to whole milliseconds for the wire format, saturating at `u64::MAX`.
 #[must_use]
 pub fn millis(time: Duration) -> u64 {
     saturating::millis(time)
@@ -171,7 +173,8 @@ mod tests {
     fn an_older_backup_is_reported_only_after_the_more_current_process_stops_reporting() {
         let (reports, start) = (BackupReports::default(), Instant::now());
         assert_eq!(reports.latest(start), None);
-        // each row has the time in seconds, the reported backup time, and the expected backup time and age of the report
+        // Each row is (time in seconds, reported backup time, (expected backup time, expected report age in
+        // milliseconds)).
         for (second, reported, expected) in
             [(0, 0, (0, 0)), (5, 900, (900, 0)), (10, 400, (900, 5_000)), (36, 400, (400, 0)), (70, 0, (400, 0))]
         {

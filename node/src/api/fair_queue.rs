@@ -1,9 +1,7 @@
 //! Fair queuing, which decides the order in which clients may pass submissions to a busy gateway.
 //!
-//! The gateway processes work in arrival order. It therefore receives only enough work to stay busy, and further
-//! submissions wait for a queue slot. Slots are small, so clients alternate. While the gateway's bulk lane is busy, a
-//! client that sends little and waits for each response bypasses the queue through the light lane, as long as there are
-//! few such clients.
+//! While the gateway's main (bulk) queue is busy, a few clients that send little and wait for each response can bypass
+//! it through a second, low-latency queue.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,9 +20,11 @@ use tokio::time::{Instant, timeout_at};
 use crate::gateway::window::{BULK_PIECES_MAX, LIGHT_PIECES_MAX, PIECE_BYTES, Window};
 use crate::gateway::{GatewayOptions, Lane};
 
-/// The size of one queue slot, in pieces (a transaction or 4 KiB). The slot's last submission may exceed this limit.
+/// The maximum size of the parts into which a request is split for fair queuing, in units of one transaction or 4 KiB.
+/// A part's last submission may exceed this limit.
 const SLOT_PIECES_MAX: u32 = 64;
-/// The largest queue slot that may use the light lane, in pieces.
+/// The largest request that may use the gateway's low-latency queue ([`Lane::Light`]), in units of one transaction or 4
+/// KiB.
 const LIGHT_SLOT_PIECES_MAX: u32 = 16;
 const _: () =
     assert!(SLOT_PIECES_MAX < BULK_PIECES_MAX, "the gateway holds the queue slots of several clients at once");
@@ -32,23 +32,25 @@ const _: () = assert!(
     LIGHT_SLOT_PIECES_MAX <= LIGHT_PIECES_MAX && LIGHT_PIECES_MAX < BULK_PIECES_MAX,
     "a light slot fits its lane, which is the smaller one"
 );
-/// The time allowed for a submission: the default, and the longest that a client may request.
+/// The timeout for a submission whose request does not specify one. A client may request up to [`TIMEOUT_MAX`].
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 const TIMEOUT_MAX: Duration = Duration::from_secs(300);
 /// The retry delay sent to clients that were not admitted in time.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 
-/// Grants permits for the gateway in the order in which they are requested.
+/// An admission queue that shares the gateway's capacity fairly among clients, by granting permits in FIFO order.
 #[derive(Debug)]
 pub(super) struct FairQueue {
     bulk: Arc<Semaphore>,
-    /// The number of free permits at which the bulk lane counts as busy, because it holds as much as the light lane
-    /// can. Until then there is no queue to bypass, and using one lane halves the number of bundles.
+    /// The gateway's main queue counts as busy when at most this number of permits is free. Only then may small
+    /// requests bypass it, because using a second queue under light load would double the number of bundles.
     bulk_busy_at: usize,
     light: Arc<Semaphore>,
-    /// The extra permits that the gateway's window has added to the bulk lane and the light lane.
+    /// The permits that [`Self::resize`] has added to the base capacity of the gateway's two queues: first the main
+    /// queue, then the low-latency queue.
     extra_permits: Mutex<[usize; 2]>,
-    /// Limits the waiting pieces of unary requests to the number of transactions that the gateway may queue.
+    /// Bounds the total size of the unary (non-streaming) requests that are waiting for admission. The capacity equals
+    /// the gateway's limit on queued transactions.
     waiting_permits: Semaphore,
     waiting_max: usize,
     /// Counts the submissions refused because no permits were available.
@@ -59,12 +61,12 @@ fn semaphore(pieces: u32) -> Semaphore {
     Semaphore::new(saturating::to_usize(pieces).min(Semaphore::MAX_PERMITS))
 }
 
-/// Whether the requester of a queue slot already has submissions in flight.
+/// Whether a client that requests admission to the gateway already has submissions in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RequestKind {
-    /// A single request, or a pipeline without pending submissions.
+    /// The client sent a unary request, or its submission stream has nothing in flight.
     Idle,
-    /// A pipeline that already has submissions in flight.
+    /// The client's submission stream already has submissions in flight.
     Busy,
 }
 
@@ -76,11 +78,11 @@ pub(super) struct QueueSlot {
     pub(super) arrived_at: Instant,
     /// The protocol and the trace context of the request.
     pub(super) arrival: Arrival,
-    /// The time by which every submission in the slot must have a result.
+    /// The time by which each of these submissions must have a result.
     pub(super) deadline: Instant,
 }
 
-/// Permits for the gateway, returned when dropped.
+/// Permits that admit submissions to the gateway. They are released when dropped.
 #[derive(Debug)]
 pub(super) struct SlotPermits {
     permit: OwnedSemaphorePermit,
@@ -88,14 +90,14 @@ pub(super) struct SlotPermits {
 }
 
 impl SlotPermits {
-    /// Splits off the permits for one submission. If the slot is larger than the lane's capacity, its last submissions
-    /// get only the remaining permits.
+    /// Splits off the permits for one submission, so that they can be released separately. If fewer permits remain than
+    /// the submission needs, it gets all that remain.
     pub(super) fn split_for(&mut self, submission: &wire::Submission) -> Option<Self> {
         let pieces = saturating::to_usize(pieces(submission));
         Some(Self { permit: self.permit.split(pieces.min(self.permit.num_permits()))?, lane: self.lane })
     }
 
-    /// The lane that the permits are for.
+    /// Returns the gateway queue (main or low-latency) to which these permits grant access.
     pub(super) fn lane(&self) -> Lane {
         self.lane
     }
@@ -104,7 +106,7 @@ impl SlotPermits {
 impl FairQueue {
     /// Creates a queue with just enough permits to keep the gateway busy.
     pub(super) fn new(gateway: &GatewayOptions) -> Self {
-        // a gateway that delays transactions for a benchmark does no work on them meanwhile, so it needs no limit
+        // Disable the limit if the gateway injects delays for a benchmark, because delayed transactions cause no work.
         let bulk = semaphore(if gateway.delays.is_some() { u32::MAX } else { BULK_PIECES_MAX });
         let light = semaphore(LIGHT_PIECES_MAX);
         let waiting_max = gateway.queued_transactions_max.min(Semaphore::MAX_PERMITS);
@@ -119,7 +121,8 @@ impl FairQueue {
         }
     }
 
-    /// Adjusts the lanes to the window. Permits that are in use are removed by a later call.
+    /// Adds or removes permits to match the gateway's extra in-flight capacity in `window`. Excess permits that are
+    /// still in use are removed by a later call.
     pub(super) fn resize(&self, window: Window) {
         let mut extra_permits = self.extra_permits.lock();
         let lanes = [(&self.bulk, window.extra_bulk_pieces), (&self.light, window.extra_light_pieces)];
@@ -132,7 +135,7 @@ impl FairQueue {
         }
     }
 
-    /// Returns the number of pieces of unary requests that are waiting for permits.
+    /// Returns the total size of the unary requests that are waiting for permits, in units of one transaction or 4 KiB.
     pub(super) fn waiting_pieces(&self) -> u64 {
         saturating::to_u64(self.waiting_max.saturating_sub(self.waiting_permits.available_permits()))
     }
@@ -142,10 +145,10 @@ impl FairQueue {
         &self.refused_submissions
     }
 
-    /// Waits for the permits of a queue slot.
+    /// Waits for enough permits to admit one part of a request to the gateway.
     ///
     /// # Errors
-    /// Fails if the permits are not granted by the slot's deadline.
+    /// Fails if the permits are not granted by the request's deadline.
     pub(super) fn acquire(
         &self,
         slot: &QueueSlot,
@@ -157,7 +160,8 @@ impl FairQueue {
         let light = is_light.then(|| Arc::clone(&self.light));
         let (bulk, busy_at) = (Arc::clone(&self.bulk), self.bulk_busy_at);
         async move {
-            // Choose the lane only when the future is polled, because the caller may wait for its rate limit first.
+            // Choose between the main and low-latency queues only when the future is polled, because the caller may
+            // first wait for its rate limit.
             let light = light.filter(|_| bulk.available_permits() <= busy_at);
             if let Some(permit) = light.and_then(|light| light.try_acquire_many_owned(pieces).ok()) {
                 return Ok(SlotPermits { permit, lane: Lane::Light });
@@ -172,14 +176,14 @@ impl FairQueue {
         }
     }
 
-    /// Waits for the permits of a unary request. Unlike pipelines, these requests are unlimited in number, so their
-    /// queue is bounded.
+    /// Waits for permits on behalf of a unary request. The total size of waiting requests is bounded here, because
+    /// clients can make any number of unary requests at once.
     ///
     /// # Errors
-    /// If too many requests wait already, or there are no permits by the deadline.
+    /// Fails if too many requests are already waiting, or if the permits are not granted by the deadline.
     pub(super) async fn acquire_bounded(&self, slot: &QueueSlot) -> Result<SlotPermits, Problem> {
-        // Cap the weight so that a large group also fits in a short queue. The gateway enforces the exact transaction
-        // limit.
+        // Request no more permits than the queue has, so that a large atomic group can still enter a small queue. The
+        // gateway enforces the exact transaction limit.
         let pieces = slot.pieces().min(saturating::to_u32(self.waiting_max));
         let _waiting =
             self.waiting_permits.try_acquire_many(pieces).map_err(|_full| Problem::overloaded(RETRY_AFTER))?;
@@ -188,13 +192,15 @@ impl FairQueue {
 }
 
 impl QueueSlot {
-    /// Returns the slot's weight in pieces, capped at the lane's capacity.
+    /// Returns the number of permits that these submissions need, capped at the base capacity of the gateway's main
+    /// queue.
     pub(super) fn pieces(&self) -> u32 {
         self.submissions.iter().map(pieces).fold(0, u32::saturating_add).min(BULK_PIECES_MAX)
     }
 }
 
-/// Splits a request into consecutive queue slots, and starts the request's timeout.
+/// Splits a request into small runs of consecutive submissions that are queued separately, and starts the request's
+/// timeout.
 pub(super) fn split_into_slots(request: wire::SubmitRequest, arrival: &Arrival) -> VecDeque<QueueSlot> {
     let requested_timeout = Duration::from_millis(u64::from(request.timeout_ms));
     let time_limit = if requested_timeout.is_zero() { TIMEOUT_DEFAULT } else { requested_timeout.min(TIMEOUT_MAX) };
@@ -213,7 +219,8 @@ pub(super) fn split_into_slots(request: wire::SubmitRequest, arrival: &Arrival) 
     slots
 }
 
-/// Returns a submission's weight in pieces, capped at the lane's capacity.
+/// Returns the number of permits that a submission needs: one per transaction or per 4 KiB, whichever is more. The
+/// result is capped at the base capacity of the gateway's main queue.
 fn pieces(submission: &wire::Submission) -> u32 {
     let bytes = submission.transactions.iter().map(Bytes::len).fold(0, usize::saturating_add);
     let by_bytes = saturating::to_u32(bytes.div_ceil(PIECE_BYTES));

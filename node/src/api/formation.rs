@@ -1,7 +1,8 @@
 //! Tracks the formation of a new cluster, so that clients wait for it instead of seeing it half finished.
 //!
-//! After the first election, the founding node activates the newest protocol version, and every member registers its key and
-//! its start. Until then a node is not ready, and delays the requests that depend on these steps.
+//! After the first election, the founding node activates the newest protocol version, and every member registers its
+//! key and its process start in the log. Until then a node is not ready, and delays the requests that depend on these
+//! steps.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,14 +15,14 @@ use super::Api;
 use super::admin::CHANGE_TIMEOUT;
 use crate::replica::Replica;
 
-/// How long the formation may make no progress, because a member is down or runs an older release. The cluster then serves with
-/// the protocol version that it has reached.
+/// How long cluster formation may stall, for example because a member is down or runs an older release. After this
+/// timeout, the cluster serves clients with the protocol version that it has reached.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause between two attempts at a step, and between two requests of a waiting client.
+/// The delay between attempts at a formation step. Also the retry delay suggested to waiting clients.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 impl Api {
-    /// Reports this node as forming until its first cluster is complete. Must be called before [`Self::set_replica`].
+    /// Marks this node as forming until the new cluster is fully set up. Must be called before [`Self::set_replica`].
     /// Has no effect on a node that is already a member.
     pub(crate) fn track_formation(&self, replica: &Replica) {
         if has_members(replica) {
@@ -31,7 +32,7 @@ impl Api {
         let (api, replica) = (self.clone(), replica.clone());
         self.spawn(async move {
             wait_for_first_leader(&replica).await;
-            // a node that joins an existing cluster begins as a learner
+            // Only founding voters wait for formation. A node that joins an existing cluster starts as a learner.
             if replica.sequencer().status().members.voters.contains_key(&replica.id()) {
                 let mut progress = FormationProgress::observe(&replica);
                 while !is_formation_complete(&replica) && !progress.has_stalled(&replica) {
@@ -61,9 +62,9 @@ impl Api {
         );
     }
 
-    /// Whether this node's first cluster is still incomplete.
+    /// Whether the new cluster is still activating its protocol version or registering its members.
     pub(super) fn is_forming(&self) -> bool {
-        // The flag is cleared up to `RETRY_PAUSE` late, so check the state directly as well.
+        // Also check the replica's state, because `is_forming_cluster` is updated by polling and may be slightly stale.
         self.0.is_forming.load(Ordering::Acquire) && !self.replica().is_ok_and(is_formation_complete)
     }
 
@@ -82,10 +83,11 @@ impl Api {
         Err(Problem::new(ProblemKind::NotInitialized, message).after(Duration::from_secs(1)))
     }
 
-    /// Delays a request that depends on the protocol version or on the members' keys.
+    /// Waits until a new cluster has finished forming. Call this before serving a request that depends on the protocol
+    /// version or the members' keys.
     ///
     /// # Errors
-    /// Fails like [`Self::require_initialized`], or if the cluster does not finish forming in time.
+    /// Fails if the node is not a member of a cluster yet, or the cluster does not finish forming in time.
     pub(crate) async fn await_formation(&self) -> Result<(), Problem> {
         self.require_initialized()?;
         let deadline = Instant::now() + CHANGE_TIMEOUT;
@@ -99,7 +101,7 @@ impl Api {
     }
 }
 
-/// The active protocol version, and when it was first seen.
+/// Detects stalled cluster formation by tracking how long the protocol version has been unchanged.
 struct FormationProgress {
     protocol: Protocol,
     since: Instant,
@@ -124,7 +126,7 @@ fn has_members(replica: &Replica) -> bool {
 
 async fn wait_for_first_leader(replica: &Replica) {
     let mut status = replica.sequencer().watch();
-    // The wait fails only when the node stops.
+    // Ignore the result, because the wait fails only when the node is stopping.
     drop(status.wait_for(|status| status.leader.is_some() && !status.members.voters.is_empty()).await);
 }
 

@@ -22,15 +22,16 @@ const APPROVAL_RETRY_DELAY: Duration = Duration::from_secs(1);
 pub enum Submitter {
     /// A caller that may administer the cluster, and can therefore appoint the first governors.
     Operator,
-    /// Any client.
+    /// A client without administrator rights.
     AnyClient,
 }
 
 impl Api {
-    /// Returns the active settings and, if `first` is given, a page of signed changes starting at that number.
+    /// Returns the ledger's current settings. If `first` is given, also returns a page of governor-signed changes,
+    /// starting at change number `first`.
     ///
     /// # Errors
-    /// If the requested freshness is not reached.
+    /// Fails if this node cannot provide the requested read consistency in time.
     pub async fn governance(
         &self,
         first: Option<u64>,
@@ -38,7 +39,8 @@ impl Api {
     ) -> Result<(GovernanceStatus, Vec<SignedChange>), Problem> {
         self.require_initialized()?;
         if consistency == Consistency::Linearizable {
-            // a change that is prepared from the settings of a forming cluster would be out of date at once
+            // Wait for the cluster to form, because a change prepared from its interim settings would be stale
+            // immediately.
             self.await_formation().await?;
         }
         self.await_freshness(consistency).await?;
@@ -57,7 +59,7 @@ impl Api {
         Ok(replica.state().governance(replica.sequencer().status().members.voters.keys().copied()))
     }
 
-    /// Commits a signed change. Safe to repeat.
+    /// Commits a configuration change that the governors have signed. Safe to retry.
     ///
     /// # Errors
     /// Fails if the change would have no effect, or no leader confirms it.
@@ -69,7 +71,8 @@ impl Api {
             return Ok(confirmation);
         }
         let replica = self.replica()?;
-        // Checked before the signatures, so that `--prepare` reports an invalid acknowledgement.
+        // Check the acknowledged proof gaps before the signatures, so that `--prepare` can report an invalid
+        // acknowledgement in a change that is not signed yet.
         self.check_acknowledgement(&signed.change.after.acknowledged_gaps)?;
         replica.state().check_change(signed).map_err(refusal_problem)?;
         let (before, after) = (&signed.change.before, &signed.change.after);
@@ -87,7 +90,8 @@ impl Api {
         if let Err(fault @ ConfigureFault::Unconfirmed) = result {
             return Err(faults::from_configure_fault(&fault));
         }
-        // The entry also has no effect if an earlier attempt already committed the change, so check the state.
+        // Read the state to learn whether the change was applied, because the log entry also reports "no effect" if an
+        // earlier attempt committed the change.
         let unknown = |problem: Problem| Problem::new(ProblemKind::OutcomeUnknown, problem.message);
         self.await_freshness(Consistency::Linearizable).await.map_err(unknown)?;
         self.describe_if_applied(signed).await?.ok_or_else(|| match replica.state().check_change(signed) {
@@ -102,7 +106,7 @@ impl Api {
         if signed.change.epoch >= status.head.epoch || signed.change.after.incarnation != status.incarnation {
             return Ok(None);
         }
-        // each change begins an epoch
+        // Each change starts a new epoch, so the number of elapsed epochs bounds how far back to search.
         let first = (status.changes + 1).saturating_sub(status.head.epoch - signed.change.epoch).max(1);
         let recent_changes =
             self.read(&Reader::anonymous(), move |state| state.signed_changes(first, SIGNED_CHANGES_MAX)).await?;
@@ -116,8 +120,9 @@ impl Api {
         }))
     }
 
-    /// Checks the appointment of the first governors. Replicas cannot do this when they apply it, because they know
-    /// neither the caller nor, on an ungoverned ledger, the voters.
+    /// Checks that the first governors are appointed by an operator, and that the change lists every member as a voter.
+    /// Replicas cannot check this when they apply the change, because the replicated state records neither the caller
+    /// nor an ungoverned ledger's voters.
     fn check_appointment(&self, signed: &SignedChange, submitter: Submitter) -> Result<(), Problem> {
         if submitter != Submitter::Operator {
             return Err(Problem::new(ProblemKind::Forbidden, "only an operator can appoint the first governors"));
@@ -163,7 +168,7 @@ impl Api {
         }
     }
 
-    /// Refuses transactions while a restore waits for the governors.
+    /// Refuses transactions while a restored ledger awaits its governors' approval.
     pub(super) fn refuse_unapproved_restore(&self) -> Result<(), Problem> {
         if !self.replica()?.state().awaits_governors() {
             return Ok(());

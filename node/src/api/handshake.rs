@@ -12,7 +12,7 @@ use crate::handshake::{HANDSHAKE_TIMEOUT, Handshake, StartupStage};
 use crate::peer_request::PeerRequest;
 use crate::replica::{Freshness, Replica};
 
-/// How long a handshake waits for a majority to confirm that its content is current.
+/// The timeout for the linearizable read that confirms that a handshake response is up to date.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 const _: () = assert!(
     CONFIRM_TIMEOUT.as_millis() < HANDSHAKE_TIMEOUT.as_millis(),
@@ -70,7 +70,7 @@ impl Service for Api {
     }
 
     fn accept(&self, method: Method, duplex: Duplex) {
-        // without a replica, the caller sees the stream end and opens a new one
+        // If the replica is not running, drop the stream. The caller then opens a new stream.
         if let Ok(replica) = self.replica() {
             replica.accept(method, duplex);
         }

@@ -14,15 +14,15 @@ impl Api {
     /// repair.
     ///
     /// # Panics
-    /// If called twice.
+    /// Panics if called twice.
     pub fn set_integrity(&self, integrity: Integrity) {
         assert!(self.0.integrity.set(integrity).is_ok(), "a node has one disk");
     }
 
-    /// Starts a scrub pass, or clears the warning about a suspect disk.
+    /// Starts a disk scrub or, if the request sets `clear_warning`, clears the `suspect_disk` health warning.
     ///
     /// # Errors
-    /// While the node is starting or repairing, or if its disk fails.
+    /// Fails while the node is starting or repairing, or if its disk fails.
     pub async fn scrub(&self, request: wire::ScrubRequest) -> Result<wire::ScrubResponse, Problem> {
         let replica = self.replica()?;
         if !request.clear_warning {
@@ -53,7 +53,8 @@ impl Api {
         report.add_warning("scrub_failed", self.integrity().and_then(Integrity::scrub_warning));
     }
 
-    /// The status during a repair, from what the node last recorded about its cluster.
+    /// Builds the node's status during a repair from the last saved cluster configuration. Returns `None` if no repair
+    /// is running.
     pub(super) fn repair_status(&self) -> Option<wire::NodeStatus> {
         let integrity = self.integrity().filter(|_| self.is_repairing())?;
         let cluster = integrity.stored_cluster().unwrap_or_else(|| AppliedCluster::genesis(&self.info().identity));

@@ -1,4 +1,5 @@
-//! Logs why commits have paused: the stage of the oldest pending work, and every slow step in this process.
+//! Logs the cause whenever commits stall. The message identifies the processing stage that is blocked, and any slow
+//! operations in this process.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use crate::replica::Replica;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
-/// A pause is logged after this time, and again whenever its length has quadrupled.
+/// The shortest pause in commits that is logged. A pause is logged again whenever its length has quadrupled.
 const LOGGED_PAUSE_MIN: Duration = Duration::from_secs(1);
 
 /// Samples the replica's progress and logs pauses in commits. Never returns.
@@ -61,7 +62,8 @@ pub(super) async fn log_pauses(replica: &Replica) {
     }
 }
 
-/// The stage that holds up commits, and what it waits for. `None` if nothing is pending.
+/// Returns the processing stage that is blocking commits and a description of the cause, or `None` if no work is
+/// pending.
 fn pause_cause(
     status: &Status,
     has_leader: bool,

@@ -23,7 +23,7 @@ impl Api {
     /// Returns the current policies of `parties`, in the same order.
     ///
     /// # Errors
-    /// If there are too many parties, or the requested freshness is not reached.
+    /// Fails if there are too many parties, or this node cannot provide the requested read consistency in time.
     pub async fn policies(&self, parties: Vec<Party>, consistency: Consistency) -> Result<Policies, Problem> {
         if parties.len() > PARTIES_MAX {
             let reason = format!("has more than {PARTIES_MAX} entries: send several requests");
@@ -33,10 +33,10 @@ impl Api {
         self.read(&Reader::anonymous(), move |state| state.policies(&parties)).await
     }
 
-    /// A page of a party's changes, oldest first, and whether more follow.
+    /// Returns a page of a party's signing policy changes, oldest first, and whether more pages follow.
     ///
     /// # Errors
-    /// If the requested freshness is not reached.
+    /// Fails if this node cannot provide the requested read consistency in time.
     pub async fn policy_changes(
         &self,
         party: Party,
@@ -52,7 +52,8 @@ impl Api {
         Ok((records, has_more))
     }
 
-    /// The policy that applied to a party at a log position, with the signatures of the members. `None` if it had none.
+    /// Returns a statement, signed by the cluster's nodes, of the party's signing policy at log position `sequence`.
+    /// Returns `None` if the party had no policy.
     ///
     /// # Errors
     /// Fails if this node does not reach the log position in time.

@@ -1,5 +1,5 @@
-//! Makes a ledger private, and refuses the only kind of transaction whose outcome could reveal one party's data to
-//! another.
+//! Makes a ledger private, and refuses commands with several signers, which are the only transactions whose outcome
+//! could reveal one party's data to another.
 
 use borsh::BorshDeserialize;
 use bytes::Bytes;
@@ -64,7 +64,7 @@ fn unsafe_change(reason: impl Into<String>) -> Problem {
 /// balance (error 210), and an outcome cannot be partly redacted.
 pub(super) fn refuse_multi_signer_commands(members: &[Bytes]) -> Result<(), Problem> {
     let has_several_signers = |bytes: &Bytes| {
-        // both transaction formats begin with the body
+        // Decode only the body, which comes first in both transaction formats.
         Body::deserialize(&mut &bytes[..]).is_ok_and(|body| {
             matches!(body.intent, Intent::Command(Command::Settle { .. } | Command::Transfer { .. }))
                 && body.signers.len() > 1

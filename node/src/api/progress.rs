@@ -16,11 +16,13 @@ use super::Api;
 use crate::replica::Replica;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
-/// The number of consecutive samples without a leader after which streams are closed. Spans more than an election.
+/// The number of consecutive progress checks without a leader after which client streams are closed. The resulting
+/// period is longer than an election.
 const LEADERLESS_SAMPLES: u32 = 10;
-/// Consecutive samples with pending entries and no progress after which replication counts as stalled.
+/// The number of consecutive progress checks in which no pending entry is applied before replication is considered
+/// stalled.
 const STALLED_SAMPLES: u32 = 16;
-/// How often a follower that receives no entries asks whether the leader has any.
+/// How often a follower that receives no entries polls the leader for its last log index.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The reason why this node is not making progress.
@@ -65,7 +67,7 @@ impl OutageDetector {
     fn sample(&mut self, status: &Status, has_leader: bool, leader: LeaderLog) -> Option<Outage> {
         let applied = status.applied.map_or(0, |id| id.index);
         let committed = status.committed.map(|id| id.index).max(status.cluster_committed).unwrap_or_default();
-        // a new leader may have discarded the entries of the previous one
+        // Ignore a log end that was reported in another term, because a new leader may have discarded those entries.
         let leader_end = (leader.term == status.term).then_some(leader.last_index);
         let last_known_index = status.last_log.max(leader_end).unwrap_or_default().max(committed);
         let is_waiting = std::mem::replace(&mut self.applied, applied) == applied && last_known_index > applied;
@@ -111,28 +113,29 @@ impl Api {
         }
     }
 
-    /// Returns the replication stall, if this node is a voter with a leader. Learners are excluded because they are
-    /// expected to wait, for example for a snapshot.
+    /// Returns the reason why replication has stalled, if this node is a voter with a leader. Learners are excluded
+    /// because they are expected to wait, for example for a snapshot.
     pub(super) fn replication_stall(&self) -> Option<Outage> {
         let outage = self.0.outage.borrow().filter(|outage| *outage != Outage::NoQuorum)?;
         self.replica().ok()?.sequencer().status().members.voters.contains_key(&self.info().node).then_some(outage)
     }
 
-    /// Refuses a stream that could deliver nothing, so that its client tries another node. `from` is the number of the first
-    /// item, or 0 for the next one. Stored items stay readable without a quorum.
+    /// Refuses a new stream while this node is not making progress, so that the client tries another node. A stream
+    /// that starts at an already stored batch or attestation is allowed. `from` is the first number to send, or 0 for
+    /// the next new one.
     pub(super) fn refuse_stream_during_outage(&self, from: u64, newest: u64) -> Result<(), Problem> {
         let outage = self.0.outage.borrow().filter(|_| !(1..=newest).contains(&from));
         outage.map_or(Ok(()), |outage| Err(stream_problem(outage)))
     }
 
-    /// Waits until a stream that has sent everything has more to send.
+    /// Waits until `source` signals new items for a stream that has caught up.
     ///
     /// # Errors
     /// Fails if this node has stopped making progress or is shutting down.
     pub(super) async fn wait_for_stream_items<T>(&self, source: &mut watch::Receiver<T>) -> Result<(), Problem> {
         let mut outages = self.0.outage.subscribe();
         let outage = async { outages.wait_for(Option::is_some).await.ok().and_then(|outage| *outage) };
-        // cancelling either branch loses nothing
+        // Both branches are cancellation safe, because they only wait on watch channels.
         tokio::select! {
             biased;
             changed = source.changed() => {

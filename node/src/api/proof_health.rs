@@ -23,7 +23,7 @@ pub(super) struct WaitingBatch {
     is_loading: bool,
 }
 
-/// The process that a batch is waiting for.
+/// A process that consumes committed batches: the provers or the archive.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum BatchConsumer {
     Proofs,
@@ -45,8 +45,8 @@ impl Api {
         report.add_warning("pruning_held_back", state.and_then(|state| pruning_held_back_warning(state)));
     }
 
-    /// Returns the oldest retained batch that is unattested or unarchived, and its age. The age grows even while the
-    /// ledger is idle.
+    /// Returns the number and age of the oldest retained batch that `consumer` has not yet attested or archived. The
+    /// age grows even while the ledger is idle.
     pub(crate) fn oldest_waiting_batch(&self, consumer: BatchConsumer) -> Option<(u64, Duration)> {
         let replica = self.replica().ok()?;
         let oldest = match consumer {
@@ -94,7 +94,7 @@ impl Api {
 
     fn proof_overdue_warning(&self, state: &LedgerState, proofs: &ProofProgress) -> Option<String> {
         let oldest = self.oldest_waiting_batch(BatchConsumer::Proofs);
-        // No warning is needed if the ledger got its first prover only after pruning had begun.
+        // Do not warn about pruned, unattested batches if they were pruned before the ledger had any prover.
         let may_be_stranded = state.prunes_unattested() || proofs.attested_batch > 0;
         // From protocol 12, the `proof_gap` condition reports pruned unattested batches instead.
         if may_be_stranded
@@ -115,7 +115,8 @@ impl Api {
     }
 }
 
-/// Returns the warning for a refuted batch. It does not quote the prover, because health probes need no credentials.
+/// Returns the warning for a refuted batch. The warning omits the prover's message, because health endpoints are
+/// unauthenticated.
 fn refuted_warning(proofs: &ProofProgress) -> Option<String> {
     let alarms = proofs.provers.values().flatten().filter_map(|progress| Some(progress.alarm.as_ref()?.batch));
     let batch = alarms.chain(proofs.gaps.values().filter(|gap| gap.is_refuted).map(|gap| gap.first_batch)).min()?;

@@ -1,4 +1,4 @@
-//! Proofs: the evidence that provers read, and their attestations.
+//! Serves batch records (evidence) to provers, and accepts and serves their attestations.
 
 use std::time::Duration;
 
@@ -16,11 +16,11 @@ use super::visible::EVIDENCE_RESOURCE;
 use super::{Api, Reader};
 use crate::gateway::ConfigureFault;
 
-/// Batches buffered for one reader: each may be as large as a bundle.
+/// The maximum number of batches buffered per stream. The limit is low because a batch may be as large as a bundle.
 const BUFFERED_BATCHES_MAX: usize = 1;
-/// Attestations buffered for one reader.
+/// The maximum number of attestations buffered per stream.
 const BUFFERED_ATTESTATIONS_MAX: usize = 16;
-/// Attestations read from the state at once.
+/// The number of attestations that a stream loads from the ledger state in one read.
 const ATTESTATIONS_PER_READ: usize = 64;
 /// The time limit for committing an attestation.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -31,11 +31,11 @@ pub type EncodedBatch = (u64, Bytes);
 pub type EncodedAttestation = (u64, Bytes);
 
 impl Api {
-    /// Streams the stored records of batches in order, starting at `from_batch` (from 1), until an error occurs or the receiver
-    /// is dropped.
+    /// Streams stored batch records in order, starting at `from_batch`, until an error occurs or the receiver is
+    /// dropped. Batches are numbered from 1.
     ///
     /// # Errors
-    /// If the first batch is not available.
+    /// Fails if the first batch is not available.
     pub async fn watch_evidence(
         &self,
         reader: Reader,
@@ -69,10 +69,10 @@ impl Api {
         }
     }
 
-    /// The record of a batch as it is stored.
+    /// Returns the stored record of a batch as canonical bytes.
     ///
     /// # Errors
-    /// If the batch does not exist yet or was pruned, or the disk fails.
+    /// Fails if the batch does not exist yet or was pruned, or the disk fails.
     pub async fn evidence(&self, reader: &Reader, batch: u64) -> Result<Bytes, Problem> {
         let found = self.read(reader, move |state| state.evidence(batch)).await?;
         found.ok_or_else(|| Problem::not_found("batch", batch.to_string()))
@@ -82,7 +82,7 @@ impl Api {
     /// an earlier attempt may have been lost.
     ///
     /// # Errors
-    /// If the attestation is refused, with the reason, or no leader confirms it in time.
+    /// Fails if the attestation is refused, with the reason, or no leader confirms it in time.
     pub async fn submit_attestation(&self, attestation: Bytes) -> Result<(), Problem> {
         self.await_freshness(Consistency::Linearizable).await?;
         let bytes = attestation.clone();
@@ -116,10 +116,11 @@ impl Api {
         self.read(&Reader::anonymous(), move |state| Ok(state.is_last_attestation(&bytes))).await
     }
 
-    /// The attestations of a batch.
+    /// Returns the attestations that cover a batch, each with its number.
     ///
     /// # Errors
-    /// If the requested freshness is not reached, the batch was pruned, or the disk fails.
+    /// Fails if this node cannot provide the requested read consistency in time, the batch was pruned, or the disk
+    /// fails.
     pub async fn batch_attestations(
         &self,
         batch: u64,
@@ -129,10 +130,11 @@ impl Api {
         self.read(&Reader::anonymous(), move |state| state.batch_attestations(batch)).await
     }
 
-    /// Up to `limit` attestations, starting at number `from` (from 1), and the first number of the next page.
+    /// Returns up to `limit` attestations, starting at number `from`, and the number at which the next page starts.
+    /// Attestations are numbered from 1.
     ///
     /// # Errors
-    /// If the requested freshness is not reached, or the disk fails.
+    /// Fails if this node cannot provide the requested read consistency in time, or the disk fails.
     pub async fn attestations(
         &self,
         from: u64,
@@ -149,7 +151,8 @@ impl Api {
         Ok((found, next))
     }
 
-    /// Streams attestations, starting at a number (0 means the next one), until an error occurs or the receiver is dropped.
+    /// Streams attestations, starting at number `from`, until an error occurs or the receiver is dropped. A `from` of 0
+    /// starts at the next new attestation.
     ///
     /// # Errors
     /// Fails while the node is starting.
@@ -175,7 +178,8 @@ impl Api {
         let mut count = self.replica()?.watch_attestations();
         let mut next = if from == 0 { *count.borrow_and_update() + 1 } else { from };
         loop {
-            // marked before reading, so an attestation that arrives during the read wakes this task again
+            // Mark the count as seen before reading, so that an attestation that arrives during the read wakes this
+            // task again.
             count.mark_unchanged();
             loop {
                 let page = self
@@ -196,7 +200,7 @@ impl Api {
     /// Returns the progress of the provers.
     ///
     /// # Errors
-    /// If the requested freshness is not reached.
+    /// Fails if this node cannot provide the requested read consistency in time.
     pub async fn proof_status(&self, consistency: Consistency) -> Result<convert::ProofStatus, Problem> {
         self.await_freshness(consistency).await?;
         Ok(proof_status(&self.replica()?.state().proof_status()))

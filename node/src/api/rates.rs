@@ -4,8 +4,8 @@
 //! certificate. Its allowance refills evenly up to the burst size (the generic cell rate algorithm). When the allowance
 //! is exhausted, a single request is refused with a retry delay, and a stream is read more slowly.
 //!
-//! The allowance is charged once per fair queue slot, in pieces of one transaction or 4 KiB. This costs one lookup for
-//! up to 64 transactions, and none if no limit is set.
+//! The allowance is measured in pieces, where a piece is one transaction or 4 KiB. It is charged once for each part of
+//! a request that the fair queue admits. This costs one lookup for up to 64 transactions, and none if no limit is set.
 //!
 //! Invariants: no client uses another client's allowance. A refused request consumes nothing. A client whose allowance
 //! is full is evicted from memory.
@@ -31,12 +31,12 @@ use tonic::Extensions;
 
 use crate::gateway::ClientRate;
 
-/// The shortest retry time, because responses give it in whole milliseconds.
+/// The minimum retry delay suggested to clients. Responses express the delay in whole milliseconds.
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(1);
-/// A rate-limited client is logged at most once in this time.
+/// The minimum interval between log messages about the same rate-limited client.
 const LOG_INTERVAL_MIN: Duration = Duration::from_secs(60);
-/// The interval between evictions of idle clients. Each client uses about a hundred bytes, and needs a connection to be
-/// added.
+/// The interval between evictions of idle clients. Memory grows slowly in between, because each new client needs a
+/// connection and uses about a hundred bytes.
 const EVICTION_INTERVAL: Duration = Duration::from_secs(10);
 /// Length of the IPv6 prefix that identifies a site. Its owner chooses the remaining bits (RFC 4291, section 2.5.4).
 const IPV6_PREFIX_BITS: u32 = 64;
@@ -57,7 +57,7 @@ impl RateLimitKey {
         extensions.get().map(Self::from_caller)
     }
 
-    /// The client at the other end of a connection.
+    /// Identifies a caller by its certificate's subject, or by its address if it has no certificate.
     #[must_use]
     pub fn from_caller(caller: &Caller) -> Self {
         caller.peer.subject().map_or_else(|| Self::Address(site_prefix(caller.address)), Self::Certificate)
@@ -80,7 +80,7 @@ impl fmt::Display for RateLimitKey {
     }
 }
 
-/// Reduces an IPv6 address to its site's prefix, because a client that has one of a site's addresses can use them all.
+/// Reduces an IPv6 address to its /64 prefix, because a client can use any address within its prefix.
 fn site_prefix(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => {
@@ -90,14 +90,14 @@ fn site_prefix(address: IpAddr) -> IpAddr {
     }
 }
 
-/// How a client is identified: the only thing that metrics report about it.
+/// Whether a client is identified by certificate or by address. This is the only client label in the metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ClientKind {
     Certificate,
     Address,
 }
 
-/// Counters by how the client is identified.
+/// Separate counters for clients identified by certificate and by address.
 #[derive(Debug, Default)]
 struct CountersByClientKind {
     certificate: Counter,
@@ -120,11 +120,11 @@ impl CountersByClientKind {
 /// The rate limiter's metrics since the node started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RateMetrics {
-    /// Clients whose allowance is not full.
+    /// The number of tracked clients, which have recently used part of their rate allowance.
     pub(crate) clients: usize,
-    /// Refused submissions, by how the client is identified.
+    /// The number of refused submissions, by client kind (certificate or address).
     pub(crate) refused: [(&'static str, u64); 2],
-    /// The number of times that a stream was delayed, by how the client is identified.
+    /// The number of times that a stream was throttled, by client kind (certificate or address).
     pub(crate) delayed: [(&'static str, u64); 2],
 }
 
@@ -142,7 +142,7 @@ impl Clock for TokioClock {
 
 type Limiter = RateLimiter<RateLimitKey, DashMapStateStore<RateLimitKey>, TokioClock, NoOpMiddleware<Duration>>;
 
-/// The rate limits of clients. Clones share them.
+/// Enforces each client's submission rate limit. Clones share the same state.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ClientRateLimiter {
     limits: Option<Arc<RateLimits>>,
@@ -170,7 +170,8 @@ impl ClientRateLimiter {
         Self { limits: rate.map(|rate| Arc::new(RateLimits::new(rate))), counts: Arc::default() }
     }
 
-    /// Takes `pieces` from a client's allowance. Submissions from within the process have no client and no limit.
+    /// Deducts `pieces` (units of one transaction or 4 KiB) from a client's rate allowance. In-process submissions have
+    /// no `client` and are not limited.
     ///
     /// # Errors
     /// Fails if the remaining allowance is insufficient. The error includes the retry delay.
@@ -179,10 +180,11 @@ impl ClientRateLimiter {
         limits.try_consume(client, pieces).map_err(|delay| limits.problem(client, delay))
     }
 
-    /// Takes `pieces` for a stream, which waits for its allowance until the deadline.
+    /// Deducts `pieces` (units of one transaction or 4 KiB) from a streaming client's rate allowance, waiting until
+    /// `deadline` for it to refill.
     ///
     /// # Errors
-    /// If the allowance does not refill in time.
+    /// Fails if the allowance does not refill in time.
     pub(super) fn consume_or_wait(
         &self,
         client: Option<&RateLimitKey>,
@@ -194,7 +196,7 @@ impl ClientRateLimiter {
         async move {
             let Some((limits, client)) = limited_client else { return Ok(()) };
             let mut is_first = true;
-            // another stream of the same client may take the refilled allowance first
+            // Retry in a loop, because another stream of the same client may take the refilled allowance first.
             while let Err(delay) = limits.try_consume(&client, pieces) {
                 let until = Instant::now() + delay;
                 if until > deadline {
@@ -252,8 +254,8 @@ impl RateLimits {
         }
     }
 
-    /// Consumes `pieces` of the allowance, or returns the time to wait. A request larger than the burst size consumes
-    /// one full burst.
+    /// Deducts `pieces` (units of one transaction or 4 KiB) from the client's rate allowance, or returns the time to
+    /// wait. A request larger than the burst size consumes one full burst.
     fn try_consume(&self, client: &RateLimitKey, pieces: u32) -> Result<(), Duration> {
         let pieces = NonZeroU32::new(pieces).unwrap_or(NonZeroU32::MIN).min(self.rate.burst_max);
         let taken = self.allowances.check_key_n(client, pieces).expect("the request is capped at the burst size");

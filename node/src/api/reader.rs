@@ -1,5 +1,5 @@
-//! Identifies a reader by its role and by the parties whose read credentials it has presented. [`super::visible`]
-//! decides which data the reader may see.
+//! Identifies the caller of a read by its certificate role and by the read credentials that it presents. Access control
+//! uses both to decide which data the caller may see.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -36,11 +36,12 @@ pub struct Reader {
     /// The earliest expiry time of the reader's credentials.
     pub(super) expires_at: Option<Instant>,
     credentials: Arc<[ReadCredential]>,
-    /// The ledger's count of policy changes when the credentials were last known to be current.
+    /// The number of policy changes in the ledger when the credentials last passed the revocation check.
     checked_policy_changes: Option<u64>,
 }
 
-/// Why a credential does not match its party's policy on this replica. A revocation takes precedence.
+/// The reason why a read credential does not match its party's current signing policy. If several credentials fail,
+/// `Revoked` is reported first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub(super) enum UnusableCredential {
     #[error("the read credential for {} is not signed under the party's current signing policy", .0.address())]
@@ -56,7 +57,7 @@ impl From<UnusableCredential> for Problem {
 }
 
 impl Reader {
-    /// A caller without read credentials.
+    /// Creates a reader that has no read credentials.
     #[must_use]
     pub fn from_peer(peer: Peer) -> Self {
         Self {
@@ -73,7 +74,7 @@ impl Reader {
         Self::from_peer(Peer::Unknown)
     }
 
-    /// Checks that no credential has been revoked by now. May read the disk.
+    /// Fails if any of the reader's credentials has been revoked. This check may read from disk.
     pub(super) fn check_not_revoked(&self, state: &LedgerState) -> Result<(), Problem> {
         if self.unchecked_changes(state).is_none() {
             return Ok(());
@@ -81,7 +82,8 @@ impl Reader {
         self.find_unusable_credential(state)?.map_or(Ok(()), |unusable| Err(unusable.into()))
     }
 
-    /// The ledger's number of policy changes, if the credentials have to be checked again.
+    /// Returns the ledger's total number of policy changes, or `None` if the reader's credentials do not need a new
+    /// revocation check.
     fn unchecked_changes(&self, state: &LedgerState) -> Option<u64> {
         let changes = (!self.credentials.is_empty()).then(|| state.policy_summary().changes);
         changes.filter(|_| changes != self.checked_policy_changes)
@@ -154,7 +156,7 @@ impl Api {
         let mut reader = Reader { peer, parties, expires_at, credentials, checked_policy_changes };
         let mut unusable = self.check_policies(&mut reader).await?;
         if matches!(unusable, Some(UnusableCredential::UnknownPolicy(_))) {
-            // this node may lag behind the one that acknowledged the change
+            // Catch up and check again, because this node may not have applied the credential's signing policy yet.
             self.await_freshness(Consistency::Linearizable).await?;
             unusable = self.check_policies(&mut reader).await?;
         }
@@ -165,10 +167,11 @@ impl Api {
         Ok(reader)
     }
 
-    /// Compares the reader's credentials with the policies, unless no policy has changed since the last comparison.
+    /// Checks the reader's credentials against their parties' current signing policies, and reports any unusable
+    /// credential. Skips the check if no policy has changed since it last passed.
     pub(super) async fn check_policies(&self, reader: &mut Reader) -> Result<Option<UnusableCredential>, Problem> {
         let replica = self.replica()?;
-        // Read the count first, so that a policy change during the comparison triggers another comparison.
+        // Read the number of policy changes first, so that a change during this check triggers another check.
         let Some(changes) = reader.unchecked_changes(replica.state()) else { return Ok(None) };
         let (state, checked) = (Arc::clone(replica.state()), reader.clone());
         let unusable = offload(replica.compute(), move || checked.find_unusable_credential(&state)).await?;

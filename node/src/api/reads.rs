@@ -1,4 +1,4 @@
-//! Reads: transactions, receipts, heads, proofs, holdings.
+//! Serves reads of transactions, receipts, heads, proofs and holdings.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ use crate::replica::{self, FreshnessFault};
 /// Pause between two attempts at a read during an election.
 const ELECTION_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// The largest page of holdings, in outputs.
+/// The maximum number of outputs in one page of holdings.
 pub const HOLDINGS_PAGE_MAX: usize = 1_000;
 
 impl Api {
@@ -59,7 +59,7 @@ impl Api {
     /// The status of a transaction.
     ///
     /// # Errors
-    /// If the requested freshness is not reached, or the disk fails.
+    /// Fails if this node cannot provide the requested read consistency in time, or the disk fails.
     pub async fn transaction(
         &self,
         reader: &Reader,
@@ -98,7 +98,7 @@ impl Api {
         }
     }
 
-    /// A receipt: the proof of a transaction's outcome.
+    /// Returns a receipt that proves a transaction's outcome.
     ///
     /// # Errors
     /// Fails if the transaction is not in the log, or no signed head covers it in time.
@@ -116,10 +116,10 @@ impl Api {
         receipt.ok_or_else(|| Problem::new(ProblemKind::Timeout, "no signed head covers the transaction yet"))
     }
 
-    /// The newest head with its collected signatures, as fresh as requested.
+    /// Returns the newest head at the requested consistency level, with the node signatures collected so far.
     ///
     /// # Errors
-    /// If the requested freshness is not reached.
+    /// Fails if this node cannot provide the requested read consistency in time.
     pub async fn head(&self, consistency: Consistency) -> Result<SignedHead, Problem> {
         self.await_freshness(consistency).await?;
         let replica = self.replica()?;
@@ -132,7 +132,7 @@ impl Api {
     /// The proof that the log of size `new` extends the log of size `old`.
     ///
     /// # Errors
-    /// If this node does not reach the new size in time.
+    /// Fails if this node does not reach the new size in time.
     pub async fn consistency_proof(&self, old: Sequence, new: Sequence) -> Result<LogConsistency, Problem> {
         if old > new {
             return Err(Problem::bad_request("old_size", "is larger than new_size"));
@@ -141,10 +141,10 @@ impl Api {
         self.read(&Reader::anonymous(), move |state| state.consistency(old, new)).await
     }
 
-    /// A page of an owner's unspent outputs, after the page that ended with `after`.
+    /// Returns a page of an owner's unspent outputs, starting after the cursor `after`.
     ///
     /// # Errors
-    /// If the requested freshness is not reached, or `after` is not a valid cursor.
+    /// Fails if this node cannot provide the requested read consistency in time, or `after` is not a valid cursor.
     pub async fn holdings(
         &self,
         reader: &Reader,
@@ -167,10 +167,10 @@ impl Api {
         Ok(Holdings { outputs: page.outputs, head: page.head, next })
     }
 
-    /// A page of the open proposals that name a party, after the proposal with the terms `after`.
+    /// Returns a page of the open proposals that involve `party`, starting after the terms id `after`.
     ///
     /// # Errors
-    /// If the requested freshness is not reached.
+    /// Fails if this node cannot provide the requested read consistency in time.
     pub async fn proposals(
         &self,
         reader: &Reader,
@@ -187,11 +187,11 @@ impl Api {
         Ok(Proposals { proposals, head: page.head, next, settled_by: None, refund: None })
     }
 
-    /// The open proposal with these terms, and the transaction that settled them. The page is empty if no allocation is locked to
-    /// the terms.
+    /// Returns the open proposal for `terms`, and any transaction that settled or refunded the terms. The list of
+    /// proposals is empty if no allocation is locked to the terms.
     ///
     /// # Errors
-    /// If the requested freshness is not reached.
+    /// Fails if this node cannot provide the requested read consistency in time.
     pub async fn proposal(
         &self,
         reader: &Reader,
@@ -207,7 +207,7 @@ impl Api {
     /// Returns the event that a party's reference identifies, and the head after the event's batch.
     ///
     /// # Errors
-    /// If the requested freshness is not reached.
+    /// Fails if this node cannot provide the requested read consistency in time.
     pub async fn event_by_reference(
         &self,
         reader: &Reader,
@@ -219,10 +219,10 @@ impl Api {
         self.read(reader, move |state| state.event_by_reference(&party, &reference)).await
     }
 
-    /// The description of an asset.
+    /// Returns the description that the issuer has published for an asset, if any.
     ///
     /// # Errors
-    /// If the requested freshness is not reached.
+    /// Fails if this node cannot provide the requested read consistency in time.
     pub async fn description(
         &self,
         asset: AssetType,
@@ -232,20 +232,21 @@ impl Api {
         self.read(&Reader::anonymous(), move |state| state.description(&asset)).await
     }
 
-    /// The description of an asset, and whether it was used before.
+    /// Returns the issuer's description of an asset, and whether the asset was used before it was described.
     ///
     /// # Errors
-    /// If the requested freshness is not reached.
+    /// Fails if this node cannot provide the requested read consistency in time.
     pub async fn asset_status(&self, asset: AssetType, consistency: Consistency) -> Result<AssetStatus, Problem> {
         self.await_freshness(consistency).await?;
         let record = self.read(&Reader::anonymous(), move |state| state.asset(&asset)).await?;
         Ok(AssetStatus::new(record.description, record.used_undescribed))
     }
 
-    /// The first description of an asset with the signatures of the members, if it has one.
+    /// Returns the first description that the issuer published for an asset, signed by the cluster's nodes. Returns
+    /// `None` if the asset has no description.
     ///
     /// # Errors
-    /// If the requested freshness is not reached.
+    /// Fails if this node cannot provide the requested read consistency in time.
     pub async fn signed_description(
         &self,
         asset: AssetType,
@@ -258,7 +259,7 @@ impl Api {
         Ok(Some(self.replica()?.signed_description(found).await))
     }
 
-    /// The terms with this id, if this node knows them from a settlement.
+    /// Returns the terms with the given id if they settled within the retained history.
     pub async fn settled_terms(&self, reader: &Reader, terms: TermsId) -> Result<Option<Terms>, Problem> {
         self.read(reader, move |state| state.settled_terms(&terms)).await
     }

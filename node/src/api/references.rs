@@ -16,7 +16,7 @@ impl Api {
     /// pruned.
     ///
     /// # Errors
-    /// If the requested freshness is not reached.
+    /// Fails if this node cannot provide the requested read consistency in time.
     pub async fn reference_status(
         &self,
         reader: &Reader,
@@ -31,10 +31,10 @@ impl Api {
         self.read(reader, move |state| state.reference_status(&party, &reference)).await
     }
 
-    /// Returns the status of an open proposal's reference.
+    /// Returns the status of the settlement reference that is attached to the open proposal for `terms`.
     ///
     /// # Errors
-    /// If the requested freshness is not reached.
+    /// Fails if this node cannot provide the requested read consistency in time.
     pub async fn proposal_reference(
         &self,
         reader: &Reader,

@@ -1,7 +1,8 @@
-//! The [restore hold](state::RestoreHold): what a restored cluster refuses, and how an operator opens it.
+//! Enforces the [restore hold](state::RestoreHold), which closes a restored cluster to parties until an operator has
+//! reapplied the lost signing policy changes and resumed the cluster.
 //!
-//! Clients cannot relay policy changes for a held party, because an attacker with the revoked key could act before the
-//! lost key rotation is reapplied.
+//! Clients cannot resubmit a blocked party's policy changes themselves. Otherwise, an attacker with a revoked key could
+//! act before the lost key rotation is reapplied.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,13 +27,13 @@ use crate::gateway::Lane;
 
 const CLOSED_MESSAGE: &str = "the ledger was restored from a backup, which may have revived revoked keys, and is closed to all parties. \
     An operator must relay the lost policy changes with `seriatim admin reapply`, and then run `seriatim admin resume`";
-/// The retry delay suggested to clients while the cluster is closed.
+/// The retry delay suggested to clients while the cluster is closed after a restore.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 const RELAY_VALIDITY_MS_MAX: u64 = 60_000;
-/// The maximum number of blocked parties listed in a status.
+/// The maximum number of parties that the node status lists as blocked after a restore.
 const LISTED_PARTIES_MAX: usize = 100;
 
-/// The result of relaying one change.
+/// The result of resubmitting a signing policy change that was lost in a restore.
 enum RelayOutcome {
     Committed,
     Waiting { remaining_ms: u64 },
@@ -40,10 +41,11 @@ enum RelayOutcome {
 }
 
 impl Api {
-    /// Relays a party's policy changes that are missing from the ledger, in their original order, and stops at the
-    /// first change that does not apply. If that change is a recovery whose delay has not elapsed, a held party stays
-    /// blocked until its last change has committed. After a refusal, the party stays blocked until an operator unblocks
-    /// it. Safe to repeat.
+    /// Resubmits a party's signing policy changes that a restore lost, in their original order. Safe to retry.
+    ///
+    /// Stops at the first change that cannot be applied. If that change is a key recovery whose delay has not elapsed,
+    /// a blocked party stays blocked until its last change has committed. If the change is refused, the party stays
+    /// blocked until an operator unblocks it.
     ///
     /// # Errors
     /// Fails if the changes do not all belong to one party, or the cluster cannot commit them now.
@@ -66,8 +68,9 @@ impl Api {
         let mut response = self.relay_in_order(party, changes).await?;
         let is_held = self.replica()?.state().restore_hold().is_some_and(|hold| hold.blocks(&party));
         if is_held && has_lost_changes && !response.refusal.is_empty() {
-            // Any client may relay an awaited change, and a refused change may come from an attacker. Block the party
-            // by awaiting a change that can never commit.
+            // Keep the party blocked by setting its unblocking condition to a policy change that can never commit.
+            // Using the refused change as the condition would be unsafe, because it may come from an attacker, and any
+            // client would then be allowed to submit it.
             let impossible = PolicyChange::new(cluster, party, None, PolicyAction::Veto { attempt: 0 });
             response.is_blocked = self.update_hold(HoldUpdate::Await(Box::new(impossible))).await?.blocks(&party);
         }
@@ -131,7 +134,8 @@ impl Api {
         }
     }
 
-    /// Opens a held cluster. Blocked parties stay blocked, except those in `unblock`. Safe to repeat.
+    /// Opens a cluster that was closed to parties after a restore. Individually blocked parties stay blocked unless
+    /// they are listed in `unblock`. Safe to retry.
     ///
     /// # Errors
     /// Fails if a member runs a binary that does not support the restore hold, or no leader confirms the change.
@@ -156,7 +160,8 @@ impl Api {
             .map_or("the cluster is open".to_owned(), |warning| format!("the cluster is open, but {warning}")))
     }
 
-    /// Commits an update to the restore hold and returns the resulting hold.
+    /// Commits a change to the restore hold (the restrictions on parties after a restore), and returns the new
+    /// restrictions.
     async fn update_hold(&self, update: HoldUpdate) -> Result<Arc<RestoreHold>, Problem> {
         let replica = self.replica()?;
         replica
@@ -176,7 +181,8 @@ impl Api {
         offload(replica.compute(), move || read(&state)).await.map_err(faults::from_state_fault)
     }
 
-    /// Refuses a client's submission while the cluster is closed, or if it uses the keys of a blocked party.
+    /// Refuses a client's submission while the cluster is closed after a restore, or if it uses the keys of a party
+    /// that is still blocked.
     pub(super) fn refuse_held_submission(&self, members: &[Bytes]) -> Result<(), Problem> {
         let Some(hold) = self.current_restore_hold()? else { return Ok(()) };
         members.iter().filter_map(|bytes| ReceivedTransaction::decode(bytes).ok()).try_for_each(|received| {
@@ -185,7 +191,7 @@ impl Api {
         })
     }
 
-    /// Refuses the read credentials of held parties on a private ledger.
+    /// On a private ledger, refuses the read credentials of parties that are blocked after a restore.
     pub(super) fn refuse_held_readers<'a>(&self, parties: impl IntoIterator<Item = &'a Party>) -> Result<(), Problem> {
         match self.current_restore_hold()? {
             Some(hold) if self.replica()?.state().is_private() => refuse_held(&hold, parties),
@@ -193,8 +199,8 @@ impl Api {
         }
     }
 
-    /// Returns the restore hold, or fails if this node cannot know it yet. A joining node can become a member before it
-    /// has the snapshot that contains the hold.
+    /// Returns the restore hold (the restrictions on parties after a restore). Fails on a joining node that has not yet
+    /// received the snapshot that contains the hold.
     fn current_restore_hold(&self) -> Result<Option<Arc<RestoreHold>>, Problem> {
         let replica = self.replica()?;
         if replica.state().head().batch == 0 && !replica.sequencer().status().members.voters.contains_key(&replica.id())
@@ -204,8 +210,8 @@ impl Api {
         Ok(replica.state().restore_hold())
     }
 
-    /// Reports the restore hold as warnings. The node stays ready, because operators, provers and joining nodes must
-    /// reach it through load balancers.
+    /// Adds health warnings if the cluster is closed or parties are blocked after a restore. The node stays ready,
+    /// because operators, provers and joining nodes must reach it through load balancers.
     pub(super) fn check_restore_hold(&self, report: &mut HealthReport) {
         let hold = self.replica().ok().and_then(|replica| replica.state().restore_hold()).unwrap_or_default();
         report.add_warning("restore_held", hold.is_closed.then(|| CLOSED_MESSAGE.to_owned()));

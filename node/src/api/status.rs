@@ -35,27 +35,27 @@ pub enum Health {
     NotInitialized,
     /// The node knows no leader, or has not heard from it for a while.
     NoLeader,
-    /// The node has this many committed entries left to apply.
+    /// The node is lagging. The value is the number of committed entries that it has not applied.
     Lagging(u64),
     /// The cluster is new, and is still activating its protocol version and registering its members.
     Forming,
-    /// The cluster has not recorded the node's start yet.
+    /// The node is waiting for the cluster to record its process start in the log.
     Registering,
     /// The node is the only voter, and its clock is too far ahead.
     ClockLeap(ClockLeap),
-    /// A voter's ledger differs from this node's, and neither version has a majority.
+    /// Another voter's ledger has diverged from this node's, and neither version has a majority.
     Disputed,
     /// The ledger was restored, and its governors have not approved the restore.
     Unapproved,
     /// The node does not vote yet.
     Learner,
-    /// The named health condition prevents the node from serving clients.
+    /// A failing health check prevents the node from serving clients. The value is the check's name.
     Impaired(&'static str),
     /// The node serves clients and is up to date.
     Ready,
     /// The node is shutting down.
     Stopping,
-    /// The node has failed, for this reason.
+    /// The node has stopped after a failure. The value describes the cause.
     Stopped(String),
 }
 
@@ -116,7 +116,7 @@ pub const fn role_name(role: RaftRole) -> &'static str {
     }
 }
 
-/// A validator's state as text, with the reason if it has one.
+/// Formats a validator's state as text, including any reason that the state carries.
 #[must_use]
 pub fn validator_state(state: &ValidatorState) -> String {
     match state {
@@ -128,7 +128,8 @@ pub fn validator_state(state: &ValidatorState) -> String {
 }
 
 impl Api {
-    /// The node's state in its cluster. [`Self::health`] adds the other conditions.
+    /// Returns the node's health as determined by its lifecycle and Raft state. [`Self::health`] also considers the
+    /// other health checks.
     pub(super) fn cluster_state(&self) -> Health {
         if self.is_repairing() {
             return Health::Repairing;
@@ -158,7 +159,7 @@ impl Api {
         replica.clock_leap().map_or(health, Health::ClockLeap)
     }
 
-    /// Problems of the cluster's membership and configuration that need an operator.
+    /// Returns warnings about membership and configuration problems that an operator must fix.
     pub(super) fn cluster_warnings(&self, replica: &Replica) -> Vec<String> {
         let (node, mut warnings) = (self.info().node, replica.peers().warnings());
         if self.info().forms_single_node_cluster
@@ -175,7 +176,7 @@ impl Api {
         warnings
     }
 
-    /// A description of the cluster.
+    /// Returns the cluster's identity, members, validators and limits.
     ///
     /// # Errors
     /// Fails while the node is starting.
@@ -205,7 +206,8 @@ impl Api {
     pub(crate) fn log_time(&self) -> Result<LogTime, Problem> {
         let replica = self.replica()?;
         let head = replica.state().head();
-        // Ignore a clock that the ledger would not accept, so that clients do not sign transactions for the wrong time.
+        // Ignore the local clock if it has jumped too far ahead, so that clients do not sign transactions for the wrong
+        // time.
         let now =
             replica.clocks().next_log_time(&head).map(|_| LogTime::from_unix_millis(replica.clocks().unix_millis()));
         Ok(now.unwrap_or(head.log_time).max(head.log_time))
@@ -214,7 +216,7 @@ impl Api {
     /// This node's status.
     ///
     /// # Errors
-    /// While the node is starting, or if its disk fails.
+    /// Fails while the node is starting, or if its disk fails.
     pub async fn node_status(&self) -> Result<wire::NodeStatus, Problem> {
         if let Some(status) = self.repair_status() {
             return Ok(status);
@@ -326,7 +328,7 @@ fn health_from_raft_status(status: &Status, has_leader: bool) -> Health {
     if status.role == RaftRole::Learner {
         return Health::Learner;
     }
-    // After downtime, a node's own log holds only part of what the cluster has committed.
+    // Also use the cluster's commit index, because the node's own commit index is stale after downtime.
     let committed = status.committed.map(|id| id.index).max(status.cluster_committed).unwrap_or_default();
     match committed.saturating_sub(status.applied.map_or(0, |id| id.index)) {
         lag if lag > LAG_ENTRIES_MAX => Health::Lagging(lag),

@@ -7,7 +7,7 @@ use proto::{Problem, ProblemKind};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-/// A client that reads nothing for this long is disconnected. It can resume where it stopped.
+/// How long a client may stop reading before it is disconnected. The client can then resume where it stopped.
 const READER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs `sending` until it finishes or the client disconnects. An error is sent as the last item of the stream.
@@ -19,7 +19,7 @@ pub(super) async fn stream_until_disconnected<T: Send, F>(
 {
     let streaming = async {
         if let Err(problem) = sending(sender.clone()).await {
-            // The client may have disconnected or stopped reading.
+            // Ignore a failure to send the error, because the client may have disconnected or stopped reading.
             drop(timeout(READER_TIMEOUT, sender.send(Err(problem))).await);
         }
     };
@@ -29,7 +29,7 @@ pub(super) async fn stream_until_disconnected<T: Send, F>(
     }
 }
 
-/// Sends one item.
+/// Sends one stream item to the client, waiting for buffer space if necessary.
 ///
 /// # Errors
 /// Fails if the client has disconnected, or reads nothing within the timeout.

@@ -24,21 +24,21 @@ use super::fair_queue::{QueueSlot, RequestKind, SlotPermits, split_into_slots};
 use super::{Api, RateLimitKey, faults, privacy};
 use crate::gateway::{self, Lane};
 
-/// The maximum number of in-flight submissions per pipeline. This is half of what a gateway admits, so one client
-/// leaves capacity for others. A client that sends more is slowed down, not refused.
+/// The maximum number of in-flight submissions per streaming submit call. This is half of the gateway's capacity, so
+/// one client leaves room for others. A client that sends more is slowed down, not refused.
 const PIPELINE_SUBMISSIONS_MAX: usize = 8_192;
-/// The maximum number of results in one pipeline message.
+/// The maximum number of results in one response message of a streaming submit call.
 const RESULTS_PER_MESSAGE_MAX: usize = 512;
-/// A pipeline reads no further requests while this many results wait for the client.
+/// The number of unsent results at which a streaming submit call stops reading requests.
 const RESULTS_READY_MAX: usize = 2 * RESULTS_PER_MESSAGE_MAX;
-/// A pipeline ends if its client reads no results for this long.
+/// How long a client may stop reading results before its streaming submit call is closed.
 const READER_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Api {
     /// Submits a request and waits for its outcomes. Submissions beyond the client's rate limit are refused.
     ///
     /// # Errors
-    /// If nothing in the request is admitted.
+    /// Fails if nothing in the request is admitted.
     #[expect(clippy::missing_panics_doc, reason = "the assertion does not depend on the request")]
     pub async fn submit(
         &self,
@@ -59,7 +59,8 @@ impl Api {
                 loop {
                     tokio::select! {
                         permits = &mut permits => break permits,
-                        // Completed submissions release their permits even while the request waits for more permits.
+                        // Keep collecting results while waiting for more permits, so that completed submissions release
+                        // their permits.
                         Some(result) = in_flight.next(), if !in_flight.is_empty() => results.push(result),
                     }
                 }
@@ -71,8 +72,8 @@ impl Api {
         Ok(results)
     }
 
-    /// Builds the response for `results`. The included head covers them, because a replica publishes a head before the
-    /// outcomes of its batch.
+    /// Builds the response for `results`, including the current head. That head includes the results' batches, because
+    /// a replica publishes each head before the batch's outcomes.
     #[must_use]
     pub fn submit_response(&self, results: &[SubmissionResult]) -> wire::SubmitResponse {
         let head = self.replica().map(|replica| *replica.watch_heads().borrow());
@@ -83,7 +84,7 @@ impl Api {
         }
     }
 
-    /// Acquires the permits for one queue slot of a unary request.
+    /// Charges the client's rate limit and acquires admission permits for one part of a unary request.
     async fn acquire_for_request(
         &self,
         client: Option<&RateLimitKey>,
@@ -93,7 +94,7 @@ impl Api {
         self.fair_queue().acquire_bounded(slot).await
     }
 
-    /// Acquires the permits for one queue slot of a stream.
+    /// Waits for the client's rate limit and acquires admission permits for one part of a streamed request.
     fn acquire_for_stream(
         &self,
         client: Option<&RateLimitKey>,
@@ -109,10 +110,12 @@ impl Api {
         .boxed()
     }
 
-    /// Accepts a client's submissions as they arrive and returns results as they become known. Finishes when the
-    /// request stream has ended and every submission has a result, or when the client stops reading results. Reads
-    /// requests no faster than the client's rate limit allows, and pauses while too many outcomes or unread results are
-    /// pending. A completed submission releases its permits at once, even if the client does not read the result.
+    /// Serves a streaming submit call: accepts submissions as they arrive, and sends each result when it is known.
+    /// Returns once the request stream has ended and every submission has a result, or when the client stops reading
+    /// results.
+    ///
+    /// Reading is throttled by the client's rate limit, and pauses while too many outcomes or unread results are
+    /// pending. A completed submission releases its admission permits even if its result is unread.
     pub async fn pipeline<E>(
         &self,
         client: Option<&RateLimitKey>,
@@ -134,8 +137,8 @@ impl Api {
                 next_slot = slots.pop_front().map(|slot| (self.acquire_for_stream(client, &slot, kind), slot));
             }
             let all_granted = next_slot.is_none();
-            // Every branch is cancellation safe. A requested slot is polled until it is granted, because permits that
-            // are granted to an unpolled future are unavailable to other clients.
+            // Every branch is cancellation safe. Always poll a pending request for admission permits, because permits
+            // that are granted to an unpolled future are unavailable to other clients.
             tokio::select! {
                 Some(permits) = OptionFuture::from(next_slot.as_mut().map(|(permits, _)| permits)), if !all_granted => {
                     if let Some((_, slot)) = next_slot.take() {
@@ -164,8 +167,8 @@ impl Api {
         }
     }
 
-    /// Passes the submissions of a queue slot to the gateway in order, and returns futures for their outcomes. If
-    /// `permits` is an error, every submission is refused with that error.
+    /// Passes each submission in one part of a request to the gateway, in order, and returns futures for their
+    /// outcomes. If `permits` is an error, every submission is refused with that error.
     fn submit_each(
         &self,
         client: Option<&RateLimitKey>,
@@ -247,7 +250,8 @@ impl Api {
             "{feature} need protocol version {needed}, which is not active yet: ask an operator to run `seriatim admin \
              raise-protocol`"
         );
-        // A new ledger soon activates the version automatically, so its first client should retry.
+        // On a new ledger, ask the client to retry, because the required protocol version will soon be activated
+        // automatically.
         let is_new = self.is_forming() || state.head().size == Sequence::default();
         Err(Problem::new(if is_new { ProblemKind::Starting } else { ProblemKind::Unsupported }, message))
     }

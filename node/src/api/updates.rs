@@ -29,50 +29,51 @@ use super::streams::{send, stream_until_disconnected};
 use super::visible::Visibility;
 use super::{Api, Reader};
 
-/// Updates buffered for one watcher: each may be as large as a bundle, and there may be thousands of watchers.
+/// The maximum number of updates buffered per subscriber. The limit is low because an update may be as large as a
+/// bundle, and there may be thousands of subscribers.
 const BUFFERED_UPDATES_MAX: usize = 1;
 
 /// How often an event subscriber receives a progress report while old batches are searched, so that it can distinguish
 /// a search from a stall.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The part of each batch that a watcher wants.
+/// The kind of data that a subscriber receives for each batch.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum UpdateContent {
-    /// Outputs and proposals, and the events that have a reference.
+    /// The subscriber receives changed outputs and proposals, and the settlement events that carry a reference.
     #[default]
     Outputs,
-    /// All events, and nothing else.
+    /// The subscriber receives all settlement events, but no outputs or proposals.
     Events,
-    /// Events for all changes of holdings, with their effects.
+    /// The subscriber receives an event for every change of holdings, with its effects.
     Changes,
 }
 
 /// The part of a batch that one subscriber's filter selects.
 #[derive(Debug)]
 pub struct FilteredUpdate {
-    /// The head, and what changed among the outputs.
+    /// The batch's head, and the outputs and proposals that the batch changed.
     pub update: Update,
-    /// The events.
+    /// The settlement events that match the subscriber's filter.
     pub events: Vec<SettlementEvent>,
-    /// The events of [`UpdateContent::Changes`].
+    /// The events for changes of holdings. Empty unless the subscriber requested [`UpdateContent::Changes`].
     pub changes: Vec<ChangeEvent>,
 }
 
-/// The updates that a watcher wants.
+/// Selects the batches, parties and content that a subscriber receives.
 #[derive(Debug, Clone, Default)]
 pub struct UpdateFilter {
-    /// The first batch, from 1; 0 means the next one.
+    /// The number of the first batch to send, or 0 to start at the next new batch.
     pub from_batch: u64,
-    /// The parties whose outputs and proposals to include; empty means all that the reader may see.
+    /// The parties whose outputs and proposals are included. An empty set selects every party that the reader may see.
     pub parties: BTreeSet<Party>,
-    /// Which content of each batch to send.
+    /// The kind of data to send for each batch.
     pub content: UpdateContent,
     /// Whether to include refunds whose counterparties are unknown because their proposals were pruned.
     pub with_unattributed: bool,
     /// Whether to include the outcome records.
     pub with_records: bool,
-    /// Whether to report the newest head when batches are left out.
+    /// Whether to send the newest head as a progress report when the filter skips batches.
     pub with_progress: bool,
 }
 
@@ -105,11 +106,11 @@ impl PermittedFilter {
 }
 
 impl Api {
-    /// Streams the updates that `watch` selects, in order, until an error occurs, a read credential expires or is revoked,
-    /// or the receiver is dropped.
+    /// Streams the updates that match the filter, in order. The stream ends when an error occurs, a read credential
+    /// expires or is revoked, or the receiver is dropped.
     ///
     /// # Errors
-    /// If the reader may not see a watched party, or the first batch is not available.
+    /// Fails if the reader may not see a watched party, or the first batch is not available.
     pub async fn watch(
         &self,
         reader: &Reader,
@@ -129,11 +130,12 @@ impl Api {
         Ok(updates)
     }
 
-    /// Checks that a stream can start at `batch`, which must be retained or be the next batch. 0 means the next batch.
+    /// Checks that an update stream can start at `batch`, which must be either in the retained history or the next
+    /// batch to commit. A value of 0 selects the next batch.
     ///
     /// # Errors
-    /// Fails if the batch is before `earliest`, or after the next batch, which means that the client followed another
-    /// ledger. Also fails if the batch does not exist yet and this node has lost its quorum.
+    /// Fails if `batch` is before `earliest`, or is beyond the next batch (the client was following another ledger).
+    /// Also fails if the batch does not exist yet and this node has lost its quorum.
     pub(super) async fn check_start_batch(&self, batch: u64, earliest: u64) -> Result<(), Problem> {
         let replica = self.replica()?;
         if (1..earliest).contains(&batch) {
@@ -142,7 +144,7 @@ impl Api {
         self.refuse_stream_during_outage(batch, replica.state().head().batch)?;
         let is_beyond = || batch.saturating_sub(1) > replica.state().head().batch;
         if is_beyond() {
-            // this node may lag behind the others
+            // Catch up before refusing the batch number, because this node may lag behind the other nodes.
             self.await_freshness(Consistency::Linearizable).await?;
         }
         if !is_beyond() {
@@ -204,7 +206,7 @@ impl Api {
         }
     }
 
-    /// Ends a stream before batch `next` if its reader has lost access.
+    /// Fails if a stream's reader has lost read access. The error tells the client to resume from batch `next`.
     async fn check_access(
         &self,
         reader: &mut Reader,
@@ -232,7 +234,7 @@ fn progress_update(head: Head) -> FilteredUpdate {
     FilteredUpdate { update, events: Vec::new(), changes: Vec::new() }
 }
 
-/// The part of a batch that the watcher selected; `None` if nothing in it concerns the watcher.
+/// Returns the part of a batch that matches the subscriber's filter, or `None` if nothing matches.
 fn select(permitted: &PermittedFilter, decoded: &DecodedBatch) -> Option<FilteredUpdate> {
     let (watch, DecodedBatch { update, index, .. }) = (&permitted.filter, decoded);
     if watch.content == UpdateContent::Changes {
@@ -266,8 +268,8 @@ fn select(permitted: &PermittedFilter, decoded: &DecodedBatch) -> Option<Filtere
     is_relevant.then_some(FilteredUpdate { update: selected, events, changes: Vec::new() })
 }
 
-/// Returns a batch's outcome records. A party-scoped subscriber gets only the records whose audience includes a watched
-/// party.
+/// Returns a batch's outcome records. A party-scoped subscriber gets only the records that one of its watched parties
+/// may see.
 fn visible_records(permitted: &PermittedFilter, decoded: &DecodedBatch) -> Vec<OutcomeRecord> {
     if !permitted.is_party_scoped || is_injected(InjectedBug::OthersRecordsShown) {
         return decoded.record.records.clone();

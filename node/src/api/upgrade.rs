@@ -26,7 +26,8 @@ impl Api {
         self.raise_to_newest().await
     }
 
-    /// Like [`Self::raise_protocol`], but does not wait for the cluster to finish forming.
+    /// Activates every protocol version that this node supports. Unlike [`Self::raise_protocol`], does not wait for the
+    /// cluster to finish forming.
     pub(super) async fn raise_to_newest(&self) -> Result<String, Problem> {
         let mut raised = None;
         while let Some(next) = self.raise_by_one().await? {
@@ -43,7 +44,8 @@ impl Api {
         ))
     }
 
-    /// Activates the next version. Returns it, or `None` if there is none to activate.
+    /// Activates the next protocol version and returns it. Returns `None` if the newest supported version is already
+    /// active.
     async fn raise_by_one(&self) -> Result<Option<Protocol>, Problem> {
         self.require_initialized()?;
         self.await_freshness(Consistency::Linearizable).await?;

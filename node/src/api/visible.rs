@@ -1,7 +1,7 @@
-//! The ledger as one reader may see it. Every read of the state passes through here, and needs its [`Reader`].
+//! Enforces read access to the ledger. Every read of the state goes through this module and requires a [`Reader`].
 //!
-//! On an open ledger, every reader sees everything. On a private ledger, only certain roles do, and a party sees the
-//! transactions whose audience includes it (`ledger::audience`).
+//! Unless the ledger is private, every reader sees everything. On a private ledger, only certain roles do, and a party
+//! sees only the transactions that involve it (see `ledger::audience`).
 //!
 //! Invariants:
 //! 1. Data that a reader may not see is reported exactly as if it did not exist, unless the request can be refused
@@ -45,7 +45,7 @@ use super::{Api, faults};
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Visibility<'a> {
     Everything,
-    /// Only data that concerns these parties. The set is never empty.
+    /// The reader sees only the data that involves these parties. The set is never empty.
     Parties(&'a BTreeSet<Party>),
 }
 
@@ -112,7 +112,7 @@ impl Visibility<'_> {
 }
 
 impl Api {
-    /// Reads the state outside the async runtime.
+    /// Runs `read` on a compute thread, against the view of the ledger that `reader` may see.
     pub(super) async fn read<T: Send + 'static>(
         &self,
         reader: &Reader,
@@ -138,7 +138,7 @@ impl Api {
     }
 }
 
-/// Reads whose results depend on the reader.
+/// The read operations whose results depend on the reader's access rights.
 impl VisibleLedger<'_> {
     fn visibility(&self) -> Result<Visibility<'_>, Problem> {
         self.reader.visibility(self.is_private)
@@ -214,8 +214,8 @@ impl VisibleLedger<'_> {
         self.state.proposals(party, after, limit).map_err(faults::from_state_fault)
     }
 
-    /// Returns the state of a set of terms. Once their final transaction is pruned, their parties are unknown, so
-    /// party-scoped readers no longer see them.
+    /// Returns whether the terms are open, settled or refunded. After the terms' final transaction is pruned, their
+    /// parties are unknown, so the terms are hidden from party-scoped readers.
     pub(super) fn terms(&self, terms: &TermsId) -> Result<VisibleTerms, Problem> {
         let visibility = self.visibility()?;
         let mut found = VisibleTerms {
@@ -305,7 +305,8 @@ impl VisibleLedger<'_> {
     }
 }
 
-/// The parties that a transaction names and that may see it. A policy change has no signers, and is shown to its party.
+/// Returns the parties that appear in a transaction and may see it. A policy change has no signers, and is visible to
+/// the party whose policy it changes.
 pub(super) fn audience<'a>(
     record: &OutcomeRecord,
     received: &'a ReceivedTransaction,
@@ -313,7 +314,7 @@ pub(super) fn audience<'a>(
     record.audience(&received.transaction().body).chain(received.policy_change().map(|signed| signed.change.party))
 }
 
-/// The name of the resource in the error for an unauthorised read of evidence.
+/// The words for batch evidence in the error message that refuses an unauthorised read.
 pub(super) const EVIDENCE_RESOURCE: &str = "the evidence";
 
 fn visible_status(visibility: Visibility<'_>, status: ReferenceStatus) -> ReferenceStatus {
@@ -321,7 +322,8 @@ fn visible_status(visibility: Visibility<'_>, status: ReferenceStatus) -> Refere
     if is_visible { status } else { ReferenceStatus::absent(status.head, status.forgotten) }
 }
 
-/// Reads that are public. They reveal no amounts, and name only issuers and the parties that the caller specifies.
+/// The read operations that are open to every reader. They reveal no amounts, and no parties except issuers and those
+/// that the caller specifies.
 impl VisibleLedger<'_> {
     pub(super) fn head(&self) -> Head {
         self.state.head()
@@ -338,7 +340,7 @@ impl VisibleLedger<'_> {
             let found = LogPosition::find(request, (earliest, self.head()), read, |size| {
                 Ok(self.consistency(size, size)?.old_root)
             });
-            // pruning may have advanced during the search
+            // Retry a failed search if more batches were pruned while it ran.
             if found.is_ok() || self.state.earliest_batch() == earliest {
                 return found;
             }
@@ -369,7 +371,8 @@ impl VisibleLedger<'_> {
         self.state.policy_changes(party, after, limit).map_err(faults::from_state_fault)
     }
 
-    /// The statement about the party's policy at this position. It covers as many applied positions as possible.
+    /// Returns an unsigned statement of the party's signing policy at log position `sequence`. The statement covers the
+    /// whole applied range of the log in which that policy was in force.
     pub(super) fn policy_statement(
         &self,
         party: Party,

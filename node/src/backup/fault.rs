@@ -1,4 +1,4 @@
-//! Why a backup cannot be taken, verified or restored.
+//! Errors in taking, verifying or restoring a backup.
 
 use std::path::PathBuf;
 
@@ -13,7 +13,7 @@ pub enum BackupFault {
     /// A repository of backups cannot be used.
     #[error("{message}")]
     Repository {
-        /// The cause in one word, for `--json`.
+        /// The machine-readable error name, for `--json` output.
         name: &'static str,
         /// A description of the cause and the remedy.
         message: String,
@@ -24,7 +24,7 @@ pub enum BackupFault {
          earlier backup, or take a new one from another node"
     )]
     TablesCorrupt {
-        /// The file, and what is wrong with it.
+        /// The name of the corrupt file and a description of the corruption.
         detail: String,
     },
     /// The target directory is not empty.
@@ -44,9 +44,9 @@ pub enum BackupFault {
     BrokenOff {
         /// The directory of the incomplete backup.
         directory: PathBuf,
-        /// The bytes that arrived before the transfer ended.
+        /// The number of bytes that arrived before the transfer ended.
         received: u64,
-        /// The bytes that the manifest announces.
+        /// The size of the backup according to its manifest, in bytes.
         total: u64,
         /// The problem that ended the transfer.
         problem: Box<Problem>,
@@ -69,7 +69,7 @@ pub enum BackupFault {
     NotWritten {
         /// The directory of the incomplete backup.
         directory: PathBuf,
-        /// The disk's error.
+        /// The underlying disk error.
         fault: Box<BackupFault>,
     },
     /// There is no manifest: the backup is incomplete, or the directory is not a backup.
@@ -105,9 +105,9 @@ pub enum BackupFault {
     FileLength {
         /// The file's name.
         name: String,
-        /// Bytes in the file.
+        /// The file's actual length in bytes.
         found: u64,
-        /// Bytes according to the manifest.
+        /// The file's length in bytes according to the manifest.
         expected: u64,
     },
     /// A file is corrupt: its hash differs from the hash in the manifest.
@@ -131,7 +131,7 @@ pub enum BackupFault {
     OtherLedger {
         /// The ledger's name in the backup.
         found: String,
-        /// The expected name.
+        /// The ledger name that the caller expected.
         expected: String,
     },
     /// The files are intact, but do not hold a valid ledger state.
@@ -160,39 +160,39 @@ pub enum BackupFault {
         /// A description that identifies the transaction and the signer.
         reason: String,
     },
-    /// The given head contradicts the ledger in the backup.
+    /// The head that the caller supplied for comparison contradicts the ledger in the backup.
     #[error(
         "the given head contradicts this backup: at {size} transactions, the log's root is {found} in the backup and {expected} \
          in the head. One of the two comes from a ledger that was forked or falsified"
     )]
     HeadContradicted {
-        /// Number of transactions at the given head.
+        /// The number of transactions that the caller's head covers.
         size: u64,
-        /// The log's root or the head's hash according to the backup.
+        /// The Merkle root or head hash according to the backup.
         found: String,
-        /// The log's root or the head's hash according to the given head.
+        /// The Merkle root or head hash according to the caller's head.
         expected: String,
     },
-    /// The given head is newer than the backup.
+    /// The head that the caller supplied for comparison is newer than the backup.
     #[error(
         "the given head covers {head_size} transactions, but this backup ends after {backup_size}, so the later transactions are \
          missing"
     )]
     HeadNewer {
-        /// Number of transactions at the given head.
+        /// The number of transactions that the caller's head covers.
         head_size: u64,
         /// Number of transactions in the backup.
         backup_size: u64,
     },
-    /// The given head refers to history that was pruned before the backup.
+    /// The head that the caller supplied for comparison refers to history that was pruned before the backup was taken.
     #[error(
         "the given head covers {head_size} transactions, but the history in this backup begins later, with batch \
          {earliest_batch}, so the two cannot be compared. Specify a newer head"
     )]
     HeadForgotten {
-        /// Number of transactions at the given head.
+        /// The number of transactions that the caller's head covers.
         head_size: u64,
-        /// The first batch of the history.
+        /// The oldest batch that the backup retains.
         earliest_batch: u64,
     },
     /// Another verification uses the same scratch directory.
@@ -225,7 +225,7 @@ pub enum BackupFault {
         /// The data directory with the unfinished restore.
         directory: PathBuf,
     },
-    /// The new node's log cannot be prepared.
+    /// The restored node's Raft log cannot be initialised.
     #[error("the new node's log cannot be prepared: {0}")]
     Succession(#[source] SuccessionFault),
     /// An operation of the file system failed.
@@ -233,7 +233,7 @@ pub enum BackupFault {
     Io {
         /// The file or directory.
         path: PathBuf,
-        /// The operation, for the message.
+        /// The failed operation as it appears in the error message, such as "writing a file".
         action: &'static str,
         /// The error from the operating system.
         source: std::io::Error,
@@ -244,7 +244,8 @@ pub enum BackupFault {
 }
 
 impl BackupFault {
-    /// Returns the stable error name for machine-readable output.
+    /// Returns the error name for machine-readable output. These names are stable across releases, so some differ from
+    /// the variant names.
     pub const fn name(&self) -> &'static str {
         match self {
             Self::Repository { name, .. } => name,

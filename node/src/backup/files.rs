@@ -6,14 +6,14 @@ use std::path::Path;
 
 use super::BackupFault;
 
-/// A directory that the file system creates. A directory that contains nothing else counts as empty.
+/// The name of the file system's recovery directory, which is ignored when checking that a directory is empty.
 const LOST_AND_FOUND: &str = "lost+found";
 
 pub(super) fn io_fault(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> BackupFault {
     move |source| BackupFault::Io { path: path.to_path_buf(), action, source }
 }
 
-/// The sorted names in a directory; empty if it does not exist.
+/// Returns the sorted names of a directory's entries, or an empty list if the directory does not exist.
 pub(super) fn list_directory(directory: &Path) -> Result<Vec<String>, BackupFault> {
     let entries = match fs::read_dir(directory) {
         Ok(entries) => entries,
@@ -35,7 +35,7 @@ pub(super) fn require_empty(directory: &Path) -> Result<(), BackupFault> {
     }
 }
 
-/// Creates a directory and its missing parents, and makes each name durable.
+/// Creates a directory and its missing parents, and syncs each new directory entry to disk.
 pub(super) fn create_directory(directory: &Path) -> Result<(), BackupFault> {
     if directory.is_dir() {
         return Ok(());
@@ -43,7 +43,7 @@ pub(super) fn create_directory(directory: &Path) -> Result<(), BackupFault> {
     let parent = directory.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     create_directory(parent)?;
     match fs::create_dir(directory) {
-        // Another process has just created the directory.
+        // Ignore the error if another process created the directory concurrently.
         Err(_) if directory.is_dir() => {}
         created => created.map_err(io_fault("creating the directory", directory))?,
     }

@@ -26,7 +26,7 @@ pub struct BackupOrigin {
     pub taken_at: String,
 }
 
-/// The description of a backup. Its parts are consistent with each other.
+/// A backup's validated metadata: the ledger name, origin, head, Raft position and list of files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupManifest {
     cluster: String,
@@ -60,10 +60,10 @@ fn corrupt_manifest(detail: impl Into<String>) -> BackupFault {
 }
 
 impl BackupManifest {
-    /// Combines the parts of a manifest.
+    /// Creates a manifest, and checks that its fields are consistent.
     ///
     /// # Errors
-    /// Returns [`BackupFault::ManifestDamaged`] if the parts contradict each other.
+    /// Returns [`BackupFault::ManifestCorrupt`] if the manifest's fields contradict each other.
     pub fn new(cluster: String, origin: BackupOrigin, head: Head, snapshot: Manifest) -> Result<Self, BackupFault> {
         if head.cluster != ClusterId::of_name(&cluster) {
             return Err(corrupt_manifest(format!("its head does not belong to ledger \"{cluster}\"")));
@@ -105,7 +105,7 @@ impl BackupManifest {
         &self.position
     }
 
-    /// The snapshot's files.
+    /// Returns the manifest of the snapshot's files.
     pub const fn snapshot(&self) -> &Manifest {
         &self.snapshot
     }
@@ -147,7 +147,7 @@ impl BackupManifest {
         let label: Bytes = decode_hex("label", &fields.label)?.into();
         let snapshot = Manifest::new(label, files).ok_or_else(|| corrupt_manifest("a file is listed twice"))?;
         let manifest = Self::new(fields.cluster, fields.origin, head, snapshot)?;
-        // This ensures that no field is missing or added, and that the informational fields are correct.
+        // Re-encode the manifest and compare, to detect missing or extra fields and incorrect informational fields.
         if manifest.to_json() != value {
             return Err(corrupt_manifest("its parts contradict one another"));
         }

@@ -19,10 +19,10 @@ use crate::data_dir::{LEDGER_DIRECTORY, LOG_DIRECTORY, data_identity};
 
 /// A marker file that is present in a data directory until its restore is complete.
 const UNFINISHED_MARKER_FILE: &str = "RESTORE.unfinished";
-/// The human-readable content of the marker file.
+/// The human-readable content of the `RESTORE.unfinished` marker file.
 const MARKER_TEXT: &[u8] = b"A restore into this directory is incomplete.\n";
 
-/// The new node that continues the ledger.
+/// The settings of the node that a backup is restored into, which becomes the first node of a new cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Successor {
     /// The node id, which must never have been used before.
@@ -31,16 +31,17 @@ pub struct Successor {
     pub address: Address,
     /// The data directory: empty, or not created yet.
     pub data_dir: PathBuf,
-    /// Whether to hold the cluster closed even if the backup shows no signing policy.
+    /// Whether the restored cluster stays closed to parties until an operator resumes it, even if the backup contains
+    /// no signing policy.
     pub hold: bool,
 }
 
-/// The policy changes that a backup's source holds beyond the restore point.
+/// The signing policy changes that were committed after the restore point, and that the restore therefore undoes.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LostChanges {
     /// The changes, by their log positions in the old cluster.
     pub changes: BTreeMap<Sequence, SignedPolicyChange>,
-    /// The first later batch that could not be searched.
+    /// The first batch after the restore point that could not be searched for policy changes.
     pub first_unreadable_batch: Option<u64>,
 }
 
@@ -60,14 +61,14 @@ pub struct RestoreSummary {
     pub contents: BackupContents,
     /// The index of the Raft entry after which the new cluster's log begins.
     pub index: u64,
-    /// Whether the cluster stays closed until an operator resumes it.
+    /// Whether the restored cluster stays closed to parties until an operator resumes it.
     pub is_held: bool,
     /// The policy changes that the restore is known to have undone.
     pub lost_changes: LostChanges,
 }
 
-/// Makes a data directory in which `successor` is the only voter of the backup's ledger. The backup is verified in the process.
-/// If anything is wrong with it, the directory is left empty.
+/// Verifies the backup and restores it into the target node's data directory, with that node as the only voter. If the
+/// restore fails, the directory is left empty.
 pub fn restore(
     backup: &Backup,
     successor: &Successor,
@@ -97,7 +98,8 @@ pub fn refuse_unfinished(data_dir: &Path) -> Result<(), BackupFault> {
     Ok(())
 }
 
-/// Creates the marker file before anything else is written. If several restores run concurrently, only one succeeds.
+/// Creates the `RESTORE.unfinished` marker file before anything else is written. If several restores run concurrently,
+/// only one succeeds.
 fn create_marker(data_dir: &Path) -> Result<(), BackupFault> {
     let path = data_dir.join(UNFINISHED_MARKER_FILE);
     let mut file = match File::create_new(&path) {
@@ -146,7 +148,8 @@ fn hold_if_needed(state: &LedgerState, lost_changes: &LostChanges, is_requested:
 }
 
 /// Starts a new cluster from a restored state and an empty log, with a new incarnation and `node` as the only voter.
-/// Returns the index of the Raft entry after which the new log begins. A ledger with signing policies is held closed.
+/// Returns the index of the Raft entry after which the new log begins. A ledger with signing policies stays closed to
+/// parties until an operator resumes it.
 ///
 /// # Errors
 /// Fails if the node id was used before, or a disk fails.
@@ -186,7 +189,8 @@ fn start_new_incarnation(
 ) -> Result<u64, BackupFault> {
     state.reincarnate_with_progress(Incarnation::random(entropy), log_start.encode(), progress)?;
     if state.governed_settings().is_some() {
-        // The second node receives this snapshot, whose hash the governors sign.
+        // Take a snapshot now, so that the second node to join receives exactly the state whose hash the governors
+        // sign.
         state.snapshot()?;
     }
     Ok(log_start.last.index)

@@ -9,15 +9,15 @@ use state::{LedgerState, StateFault};
 
 use super::{BackupFault, BackupProgress};
 
-/// Batches are verified together until they have about this many bytes.
+/// The approximate total size of the batches whose signatures are verified together, in bytes.
 const GROUP_BYTES: usize = 1024 * 1024;
 /// The estimated size of a batch record without its bundle.
 const RECORD_OVERHEAD_BYTES: usize = 1024;
 
-/// Verifies the signatures of all transactions in these batches, and returns their number.
+/// Verifies the signatures of all transactions in the given batches, and returns the number of signatures.
 ///
 /// # Errors
-/// Reports the first batch with an invalid signature.
+/// Fails if a signature is invalid. The error identifies the first affected batch.
 pub fn verify_signatures(records: &[&BatchRecord]) -> Result<u64, BackupFault> {
     let (mut signatures, mut rest) = (0, records);
     while !rest.is_empty() {
@@ -62,7 +62,7 @@ pub(super) fn verify_history(
     Ok(signatures)
 }
 
-/// Verifies the signatures of the stored policy changes, which outlast their batches.
+/// Verifies the signatures of the stored policy changes, which are retained even after their batches are pruned.
 pub(super) fn verify_policy_records(state: &LedgerState) -> Result<(), StateFault> {
     state.visit_stored_policy_records(|record| match KeyClaim::all_valid(record.signed.claims()) {
         true => Ok(()),

@@ -1,4 +1,4 @@
-//! Verifies a backup: every byte of its files, and the state in them against its head.
+//! Verifies a backup by checking its files against the manifest, and its ledger state against its head.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, TryLockError};
@@ -20,9 +20,10 @@ use super::{BackupFault, BackupProgress, FILES_DIRECTORY, LostChanges, MANIFEST_
 
 /// The size of each read from a backup file.
 const PIECE_BYTES: usize = 1024 * 1024;
-/// The scratch directory in which the state is opened; beside the backup by default.
+/// The name of the temporary directory in which the state is opened for verification. By default, it is created in the
+/// backup's directory.
 const SCRATCH_DIRECTORY: &str = "verify.partial";
-/// The owner of a scratch database, which belongs to no node.
+/// The owner identity that is stored in the temporary verification database in place of a node's identity.
 const SCRATCH_OWNER: &[u8] = b"verification of a backup";
 
 /// A source of backup content, which need not be a plain directory.
@@ -37,7 +38,7 @@ pub trait BackupSource: std::fmt::Debug + Send + Sync {
     }
 }
 
-/// The directory `files/` of a plain backup.
+/// A backup source that reads the `files/` directory of a local backup.
 #[derive(Debug)]
 struct PlainFiles(PathBuf);
 
@@ -67,7 +68,7 @@ pub struct Backup {
 pub struct BackupContents {
     /// The head after the last batch.
     pub head: Head,
-    /// The number of unspent outputs, whose sum matches the head.
+    /// The number of unspent outputs. They have been verified against the head's UTXO set digest.
     pub unspent_outputs: u64,
     /// The first batch of the retained history.
     pub earliest_batch: u64,
@@ -81,10 +82,10 @@ pub struct BackupContents {
     pub certificates: u16,
     /// The number of configured provers.
     pub provers: usize,
-    /// The number of parties with a signing policy, whose rows match their digest.
+    /// The number of parties with a signing policy. The stored policies have been verified against their digest.
     pub policies: u64,
-    /// The number of transaction signatures verified, which is all of those in the backup. A restore does not count
-    /// signatures.
+    /// The number of verified transaction signatures. Verification covers every signature in the backup. A restore
+    /// reports 0.
     pub signatures: u64,
     /// On a governed ledger, the hash of all state that determines outcomes. The governors sign this hash to approve a
     /// restore.
@@ -95,7 +96,7 @@ impl Backup {
     /// Reads the manifest of a backup, and checks that its files exist and have the right lengths.
     ///
     /// # Errors
-    /// If the directory does not hold a complete backup.
+    /// Fails if the directory does not hold a complete backup.
     pub fn open(directory: &Path) -> Result<Self, BackupFault> {
         let path = directory.join(MANIFEST_FILE);
         let content = match fs::read(&path) {
@@ -163,9 +164,10 @@ impl Backup {
         Err(BackupFault::OtherLedger { found: found.to_owned(), expected: cluster.to_owned() })
     }
 
-    /// Verifies every byte of the files, the state and signatures in them, and that `given`, an independently obtained
-    /// head, belongs to this ledger. Temporarily needs as much disk space as the backup, in `scratch` or beside the
-    /// backup.
+    /// Verifies the backup's files, ledger state and signatures. If the caller supplies an independently obtained head,
+    /// also checks that it matches the backup's history.
+    ///
+    /// Verification temporarily needs as much disk space as the backup, in `scratch` or beside the backup.
     pub fn verify(
         &self,
         scratch: Option<&Path>,
@@ -175,8 +177,8 @@ impl Backup {
         Ok(self.verify_with_seen_head(scratch, given, None, progress)?.0)
     }
 
-    /// Like [`Self::verify`], but also returns whether the backup contains the head `seen`. Unlike `given`, `seen` may
-    /// be outside the backup's history.
+    /// Verifies the backup as [`Self::verify`] does, and also returns whether its history includes `seen`, a head that
+    /// the caller observed earlier. It is not an error if `seen` is too old or too new for the backup.
     pub fn verify_with_seen_head(
         &self,
         scratch: Option<&Path>,
@@ -187,10 +189,11 @@ impl Backup {
         self.with_scratch_directory(scratch, |target| self.verify_in_directory(target, given, seen, progress))
     }
 
-    /// The snapshot's policy changes from this log position on. Temporarily needs as much disk space as the snapshot.
+    /// Returns the snapshot's policy changes at or after log position `first`. Temporarily needs as much disk space as
+    /// the snapshot.
     ///
     /// # Errors
-    /// If the snapshot cannot be opened.
+    /// Fails if the snapshot cannot be opened.
     pub fn policy_records_from(&self, first: Sequence) -> Result<Vec<PolicyRecord>, BackupFault> {
         let mut records = Vec::new();
         self.with_scratch_directory(None, |target| {
@@ -205,7 +208,7 @@ impl Backup {
     /// Copies the snapshot into an empty directory and opens it, without replaying later batches or verifying signatures.
     ///
     /// # Errors
-    /// If a file differs from the manifest, or the directory cannot be written.
+    /// Fails if a file differs from the manifest, or the directory cannot be written.
     pub fn open_state(&self, directory: &Path) -> Result<LedgerState, BackupFault> {
         self.open_snapshot(directory, SCRATCH_OWNER, &|_, _| {})
     }
@@ -380,7 +383,7 @@ fn lock(directory: &Path) -> Result<File, BackupFault> {
     }
 }
 
-/// A summary of a state.
+/// Summarises a ledger state. The caller fills in the signature count and the state hash.
 pub(super) fn summarise(state: &LedgerState) -> BackupContents {
     let configuration = state.configuration();
     let governors = state.governed_settings().into_iter().flat_map(|settings| settings.governors.keys);

@@ -1,4 +1,4 @@
-//! Writes a backup from the parts that a node sends.
+//! Writes a backup to disk from the stream of messages that a node sends.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -21,7 +21,7 @@ pub struct BackupWriter {
     transfer: Option<BackupTransfer>,
 }
 
-/// The state of a backup transfer: the metadata from the first part, and the progress so far.
+/// The state of a backup download: the metadata from the stream's first message, and the progress so far.
 #[derive(Debug)]
 struct BackupTransfer {
     cluster: String,
@@ -46,9 +46,9 @@ struct PartialFile {
 /// The progress of a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReceivedSize {
-    /// Bytes of files received.
+    /// The number of file bytes received so far.
     pub bytes: u64,
-    /// Bytes of files expected.
+    /// The total size of the backup's files, in bytes.
     pub total: u64,
 }
 
@@ -69,7 +69,7 @@ impl BackupWriter {
         Ok(Self { directory: directory.to_path_buf(), transfer: None })
     }
 
-    /// Writes the next part.
+    /// Writes the next message of a node's backup stream to disk, and returns the progress.
     ///
     /// # Errors
     /// Returns [`BackupFault::BrokenOff`] if the part is out of sequence, or a disk error.
@@ -108,7 +108,8 @@ impl BackupWriter {
         BackupFault::BrokenOff { directory: self.directory.clone(), received: bytes, total, problem: Box::new(problem) }
     }
 
-    /// Returns the sending node's id and role, and the backup's head. `None` until the first part arrives.
+    /// Returns the sending node's id and role, and the backup's head. Returns `None` until the backup stream's first
+    /// message arrives.
     pub fn source(&self) -> Option<(u64, &str, &Head)> {
         self.transfer.as_ref().map(|transfer| (transfer.node, transfer.role.as_str(), &transfer.head))
     }
@@ -121,14 +122,15 @@ impl BackupWriter {
         ReceivedSize { bytes, total }
     }
 
-    /// Completes the backup after the last part. Everything else is durable before the manifest is written.
+    /// Completes the backup after the stream's last message. Syncs all files to disk, and then writes the manifest.
     ///
     /// # Errors
     /// Returns [`BackupFault::BrokenOff`] if parts are missing, or a disk error.
     pub fn finish(self, taken_at: String) -> Result<BackupManifest, BackupFault> {
         let directory = self.directory.clone();
         self.complete(taken_at).map_err(|fault| {
-            // the manifest may not be durable, so it must not make the backup look complete
+            // Remove the manifest after a failure, because it may not be durable and would make the backup look
+            // complete.
             drop(remove(&directory.join(MANIFEST_FILE)));
             wrap_disk_fault(&directory, fault)
         })
@@ -171,7 +173,7 @@ fn wrap_disk_fault(directory: &Path, fault: BackupFault) -> BackupFault {
 
 impl BackupTransfer {
     fn from_begin_message(begin: wire::BackupBegin) -> Result<Self, Problem> {
-        // checked now, because a backup without a valid manifest is not worth fetching
+        // Validate the manifest before downloading any files, because the backup is useless without it.
         let manifest = BackupManifest::from_begin_message(begin, String::new())
             .map_err(|fault| invalid_part(fault.to_string()))?;
         let (cluster, head, snapshot) = (manifest.cluster().to_owned(), *manifest.head(), manifest.snapshot().clone());
@@ -179,8 +181,8 @@ impl BackupTransfer {
         Ok(Self { cluster, node, role, head, snapshot, file_index: 0, partial: None, received_bytes: 0 })
     }
 
-    /// Writes one piece of a file. The outer error is a disk failure, and the inner error is invalid data from the
-    /// sender.
+    /// Writes one chunk of a backup file. The outer error is a disk failure, and the inner error is invalid data from
+    /// the sender.
     fn write_piece(&mut self, directory: &Path, piece: &wire::BackupPiece) -> Result<Result<(), Problem>, BackupFault> {
         let offset = self.partial.as_ref().map_or(0, |partial| partial.length);
         let entry = match self.snapshot.files().get(self.file_index) {

@@ -1,7 +1,8 @@
 //! Decides which connectivity faults are reported, and which of them fail readiness. Callers supply the current time.
 //!
-//! Invariant: these faults never make every node unready, whatever causes them. A node fails readiness only if a peer could settle
-//! too recently to have a sustained fault of its own, or if it cannot connect to a leader that is known to be running.
+//! Invariant: connectivity faults never make every node unready. A node therefore fails readiness in only two cases.
+//! Either a peer has reported so recently that it can settle that the peer cannot have a sustained fault, or this node
+//! cannot connect to a leader that is known to be running.
 
 use std::time::Duration;
 
@@ -12,11 +13,12 @@ use validator::CertificateSupply;
 use super::links::Route;
 
 pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
-/// A fault is sustained after this many further samples. Samples are counted so that a pause of this process does not count.
+/// The number of further consecutive connectivity checks that must find a fault before it is reported. Checks are
+/// counted instead of elapsed time, so that a pause of this process does not trigger a report.
 const SUSTAINED_SAMPLES: u32 = 8;
-/// How much later than this node a peer may notice a fault that they share.
+/// The longest expected delay between this node and a peer detecting the same fault.
 const DETECTION_SKEW: Duration = Duration::from_secs(3);
-/// How long a peer's report that it can settle stays valid. The time is long enough to tolerate one lost probe.
+/// How long this node trusts a peer's `can_settle` report. The period is long enough to tolerate one lost probe.
 pub(super) const REPORT_LIFETIME: Duration = Duration::from_millis(2_500);
 const _: () = assert!(
     REPORT_LIFETIME.as_millis() < SAMPLE_INTERVAL.saturating_mul(SUSTAINED_SAMPLES).as_millis(),
@@ -28,19 +30,20 @@ const _: () = assert!(
 pub(super) struct ConnectivitySample {
     /// The leader and the route to it. `None` if this node does not hear from a leader.
     pub(super) leader: Option<(NodeId, Route)>,
-    /// Whether a heartbeat has arrived within [`REPORT_LIFETIME`]. A leader of an older release gives no other sign of life.
+    /// Whether a leader heartbeat has arrived within [`REPORT_LIFETIME`]. Heartbeats are used because a leader running
+    /// an older release sends no connectivity probes.
     pub(super) is_leader_running: bool,
     pub(super) supply: CertificateSupply,
 }
 
-/// What a fault means for clients.
+/// How a connectivity fault affects this node's ability to serve clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FaultImpact {
-    /// This node settles with the help of its peers.
+    /// This node still settles transactions, because peers relay its calls or validate its bundles.
     Bypassed,
-    /// This node cannot settle, and no peer is known to be in a better state.
+    /// This node cannot settle transactions, and its peers may have the same fault.
     Shared,
-    /// This node cannot settle, and a peer does not have the fault.
+    /// This node cannot settle transactions, but at least one peer is unaffected.
     Local,
 }
 
@@ -48,7 +51,7 @@ pub(crate) enum FaultImpact {
 #[derive(Debug, Clone)]
 pub(crate) struct ConnectivityFault {
     pub(crate) impact: FaultImpact,
-    /// The cause and the remedy.
+    /// A message for the operator that describes the fault's cause and remedy.
     pub(crate) message: String,
 }
 
@@ -178,8 +181,9 @@ mod tests {
         ConnectivitySample { leader: Some((1, route)), is_leader_running: false, supply }
     }
 
-    /// Returns the first letter of the impact after each of 16 identical samples. A peer can settle during the first
-    /// `peer_samples` samples.
+    /// Feeds `sample` to a fault detector 16 times, with a healthy peer during the first `peer_samples` steps. Returns
+    /// one character per step: 'B' (bypassed through peers), 'S' (possibly shared by peers), 'L' (local) or '.' (no
+    /// fault).
     fn impacts(sample: &ConnectivitySample, peer_samples: u32) -> String {
         let (mut detector, start) = (FaultDetector::default(), Instant::now());
         let step = |number| {

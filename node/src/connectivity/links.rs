@@ -1,4 +1,4 @@
-//! The result of the latest probe of each member, and the route that follows from it.
+//! Stores the latest probe result for each member, and chooses a direct or relayed route from those results.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,10 +8,10 @@ use seams::CallError;
 use sequencer::{Members, NodeId};
 use tokio::time::Instant;
 
-/// How long calls take a detour after a write was lost on a link whose probes succeed.
+/// How long calls use a relay after a forwarded write is lost on the direct link, even though probes still succeed.
 const DETOUR_TIME: Duration = Duration::from_secs(10);
 
-/// How calls reach a member.
+/// The network path from this node to a member: direct, through a relay, or broken.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Route {
     Direct,
@@ -27,9 +27,9 @@ pub(super) struct Links(BTreeMap<NodeId, Link>);
 struct Link {
     probe_sent_at: Instant,
     round_trip: Duration,
-    /// The members that the peer reaches, or why it did not respond.
+    /// The members that the peer can reach, or the error if the probe failed.
     reachable_members: Result<Vec<NodeId>, CallError>,
-    /// When a call through this peer last failed.
+    /// The time at which a call that this peer relayed last failed.
     relay_failed_at: Option<Instant>,
     /// When a write for this peer was last lost on the direct link.
     write_lost_at: Option<Instant>,
@@ -56,7 +56,8 @@ impl Links {
             return false;
         }
         let relay_failed_at = previous.and_then(|link| link.relay_failed_at);
-        // once probes detect the fault they also detect the recovery, so the lost write no longer matters
+        // Clear the record of a lost write once a probe has failed, because probes will then also detect when the link
+        // recovers.
         let write_lost_at = previous.filter(|link| link.reachable_members.is_ok()).and_then(|link| link.write_lost_at);
         let responded_at =
             if reachable_members.is_ok() { Instant::now() } else { previous.map_or(sent_at, |link| link.responded_at) };
@@ -74,14 +75,16 @@ impl Links {
         true
     }
 
-    /// Makes a relay the last choice, so that one faulty member cannot attract and drop all calls.
+    /// Records that a call through `relay` failed. Other relays are then preferred, so that one faulty member cannot
+    /// attract and drop all calls.
     pub(super) fn record_relay_failure(&mut self, relay: NodeId) {
         if let Some(link) = self.0.get_mut(&relay) {
             link.relay_failed_at = Some(Instant::now());
         }
     }
 
-    /// Sends the next calls through a relay. Probes are small, so they do not show every fault of a link.
+    /// Records that a write was lost on the direct link, so that the next calls use a relay. Probes are too small to
+    /// detect every link fault.
     pub(super) fn record_lost_write(&mut self, to: NodeId) {
         if let Some(link) = self.0.get_mut(&to) {
             link.write_lost_at = Some(Instant::now());
@@ -107,7 +110,7 @@ impl Links {
 
     pub(super) fn route(&self, to: NodeId) -> Route {
         let Some(Link { reachable_members: Err(cause), .. }) = self.0.get(&to) else { return Route::Direct };
-        // a relay must not bypass the checks of a member that refuses this node
+        // Do not use a relay if the member has refused this node, because that would bypass the member's checks.
         let may_relay = !matches!(cause, CallError::Refused { .. }) && !is_injected(InjectedBug::NoRelayToLeader);
         let relays = self.0.iter().filter(|(_, link)| link.can_reach(to));
         match relays.min_by_key(|(_, link)| (link.relay_failed_at, link.round_trip)).filter(|_| may_relay) {
@@ -116,14 +119,15 @@ impl Links {
         }
     }
 
-    /// Whether the route to `to` that begins with `hop` has failed, and a new call would take another one.
+    /// Whether the route to the destination node through `hop` has failed, and new calls would take a different route.
     pub(super) fn is_superseded(&self, hop: NodeId, to: NodeId) -> bool {
         let is_working_relay = self.0.get(&hop).is_some_and(|link| hop != to && link.can_reach(to));
         let is_working_link = hop == to && !self.is_down(to);
         !is_working_link && !is_working_relay && self.first_hop(to) != hop
     }
 
-    /// The member to which a call for `to` is sent. Without a working route, the direct link is tried.
+    /// Returns the first hop for a call to the destination node: either a relay or the destination itself. If no route
+    /// works, the direct link is tried anyway.
     pub(super) fn first_hop(&self, to: NodeId) -> NodeId {
         match self.route(to) {
             Route::Relayed { relay, .. } => relay,
@@ -132,7 +136,8 @@ impl Links {
         }
     }
 
-    /// The nearest relay that has not failed since the direct link lost a write.
+    /// Chooses a relay if the direct link to the destination node recently lost a write. Skips relays that have failed
+    /// since that loss.
     fn detour(&self, to: NodeId) -> Option<NodeId> {
         let lost = self
             .0
@@ -148,7 +153,7 @@ impl Links {
 mod tests {
     use super::*;
 
-    /// Node 1 does not respond. Nodes 3 and 4 reach it, and node 4 is nearer.
+    /// Returns links in which node 1 is down. Nodes 3 and 4 can reach node 1, and node 4 has the shorter round trip.
     fn links_with_node_1_down(cause: CallError) -> Links {
         let mut links = Links::default();
         for (node, seconds, reachable_members) in

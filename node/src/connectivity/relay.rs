@@ -1,8 +1,8 @@
 //! Sends calls for the leader through another member while the direct link is down.
 //!
 //! Invariants:
-//! * The relay repeats the call in its own name, so both hops pass the usual envelope and TLS checks. Only calls that do not name
-//!   their sender can be relayed. Raft's messages cannot.
+//! * The relay resends the call under its own identity, so both hops undergo the usual sender and TLS checks. Only
+//!   calls whose content does not identify the sender can be relayed, which excludes Raft messages.
 //! * The relay always calls the leader directly, so a call takes at most two hops and cannot loop.
 //! * The relay neither caches nor retries. The leader therefore confirms a read index after the read began, and only the original
 //!   caller repeats a write.
@@ -22,7 +22,8 @@ use crate::network::slowest_link_transfer_time;
 use crate::peers::Peers;
 
 const RELAYED_METHODS: [Method; 2] = [Method::Forward, Method::ReadIndex];
-/// The longest time for which a relay holds a call. The leader gives up on a forwarded request after the same time.
+/// The longest time that a relay waits for the leader's response. The leader times out a forwarded request after the
+/// same time.
 const RELAY_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 
 /// A call that a relay forwards to another member.
@@ -34,7 +35,8 @@ pub(crate) struct RelayRequest {
     body: Vec<u8>,
 }
 
-/// The leader's response, or why there is none. A [`CallError`] would make the caller drop its connection to the relay.
+/// The leader's response to a relayed call, or an error message. The error is not a [`CallError`], which would make the
+/// caller drop its connection to the relay.
 type RelayResponse = Result<Vec<u8>, String>;
 
 impl RelayRequest {
@@ -60,7 +62,8 @@ impl Connectivity {
         let removed = || CallError::Unreachable(format!("the relay, node {relay}, is no longer a member"));
         let address = peers.address_of(relay).ok_or_else(removed)?;
         self.0.relayed_calls.fetch_add(1, Ordering::Relaxed);
-        // this node cannot see the progress of the second hop
+        // Extend the timeout by the worst-case transfer time, because this node cannot observe progress between the
+        // relay and the leader.
         let timeout = timeout + slowest_link_transfer_time(request.body.len());
         let request = CONNECTIVITY_PREFIX.encode(&ConnectivityRequest::Relay(request));
         let response: RelayResponse = match peers.call_node(relay, &address, Method::Status, request, timeout).await {
@@ -119,7 +122,8 @@ impl Transport for Connectivity {
         };
         async move {
             let rerouted = links.wait_for(|links| links.is_superseded(hop, node)).map(|it| it.is_ok());
-            // dropping the call loses only its response, as a timeout does, and lets the caller retry on the new route
+            // Abandon the call if its route fails, so that the caller can retry on the new route. Only the response is
+            // lost, as with a timeout.
             tokio::select! {
                 biased;
                 response = call => response,

@@ -27,17 +27,20 @@ use super::linger::{LINGER, PAUSE_MAX, PAUSE_MIN};
 use super::window::Window;
 use super::{Gateway, GatewayInner, GatewayOptions, PendingSubmission, Refusal, forward, traced, unauthorised};
 
-/// Waiting transactions are split among idle validators, but a full bundle is split into at most this many parts,
+/// The maximum number of smaller bundles into which a full bundle is split for idle validators. Splitting is limited
 /// because signatures are cheaper to verify together.
 const BUNDLE_SPLITS_MAX: usize = 4;
 
-/// A bundle of this size, about two dozen transactions, is closed without waiting for more submissions, because its
-/// content outweighs its fixed cost. If larger bundles also waited, all clients would end up in one bundle and
-/// validation would no longer overlap with sequencing.
+/// The size (about two dozen transactions) at which a bundle stops waiting for more submissions, because its fixed cost
+/// is already amortised. Waiting longer would put all clients in one bundle, so validation could not overlap with
+/// sequencing.
 const LINGER_BYTES_MAX: usize = 16 * 1024;
 
-/// Builds the bundles of one lane, filling each while it waits for a permit. A small bundle also waits for the previous
-/// bundle to complete, and then briefly for that bundle's clients to submit again. A single client never waits.
+/// Groups the submissions from one gateway queue into bundles. Submissions accumulate while the maximum number of
+/// bundles is in flight.
+///
+/// A small bundle is also held until the previous bundle completes, and then briefly so that more submissions can join
+/// it. A client that is alone on the node is never delayed.
 pub(super) async fn run(
     gateway: Gateway,
     mut arrivals: mpsc::UnboundedReceiver<PendingSubmission>,
@@ -61,10 +64,10 @@ pub(super) async fn run(
         }
         let (capacity, permit) = in_flight.acquire(options, window, capacity).await;
         let transactions_max = bundle_size_limit(arrivals.len() + 1, capacity.idle, options.bundle_transactions_max);
-        // a submission close to its deadline does not wait for others
+        // Stop waiting for more submissions well before the first submission's deadline.
         let latest = first.deadline.checked_sub(2 * PAUSE_MAX).unwrap_or(previous_closed_at);
         let linger_until = previous_closed_at + gateway.0.linger.pause().max(window.spacing.unwrap_or_default());
-        // Across sites, the previous bundle takes too long to be worth waiting for.
+        // In a multi-region cluster, do not wait for the previous bundle to complete, because that takes too long.
         let (wait_min, linger_bytes_max) =
             if window.spacing.is_some() { (LINGER, usize::MAX) } else { (PAUSE_MIN, LINGER_BYTES_MAX) };
         let due = latest.min(linger_until.max(Instant::now() + wait_min));
@@ -76,7 +79,8 @@ pub(super) async fn run(
             () = in_flight.wait_until_alone() => None,
         };
         if overflow.is_none() && in_flight.count() == 1 {
-            // Closed-loop clients submit again as soon as they get a response, and would otherwise miss this bundle.
+            // Wait briefly for closed-loop clients, which submit again as soon as they get a response and would
+            // otherwise miss this bundle.
             let expected = previous_submissions + if follows_another { open.submissions.len() } else { 0 };
             overflow = open.fill(&mut arrivals, latest.min(Instant::now() + LINGER), expected, &gateway).await;
         }
@@ -88,12 +92,13 @@ pub(super) async fn run(
     }
 }
 
-/// Largest number of transactions in the next bundle, given how many wait and how many validators are idle.
+/// Returns the transaction limit for the next bundle, so that the waiting submissions are shared among the idle
+/// validators.
 fn bundle_size_limit(waiting: usize, idle: usize, max: usize) -> usize {
     if idle > 1 { waiting.div_ceil(idle).max(max / BUNDLE_SPLITS_MAX).clamp(1, max) } else { max }
 }
 
-/// Counts the bundles of a lane that are in flight.
+/// Counts the in-flight bundles of one gateway queue.
 #[derive(Debug, Default)]
 pub(super) struct InFlight {
     count: AtomicUsize,
@@ -129,7 +134,7 @@ impl InFlight {
                 assert!(before < max, "only one task takes the permits of a lane");
                 return (capacity, Permit(Arc::clone(self)));
             }
-            // `Notify` stores a notification, so a bundle that ended just before this is not missed
+            // No wake-up is lost, because `Notify` stores the notification if a bundle completed after the check above.
             self.bundle_completed.notified().await;
         }
     }
@@ -168,8 +173,8 @@ impl OpenBundle {
         open
     }
 
-    /// Adds the waiting submissions and, while the bundle is small and has fewer than `expected`, those that arrive before
-    /// `due`. Returns a submission that does not fit.
+    /// Adds the queued submissions to the bundle. While the bundle is small and has fewer than `expected` submissions,
+    /// also waits for new submissions until `due`. Returns the first submission that does not fit, if any.
     async fn fill(
         &mut self,
         arrivals: &mut mpsc::UnboundedReceiver<PendingSubmission>,
@@ -183,7 +188,7 @@ impl OpenBundle {
                 Err(_) if self.builder.bytes_len() >= self.linger_bytes_max || self.submissions.len() >= expected => {
                     return None;
                 }
-                // cancellation loses nothing: a submission that was not received stays in the channel
+                // This wait is cancellation safe, because a submission that was not received stays in the channel.
                 Err(_) => timeout_at(due, arrivals.recv()).await.ok().flatten()?,
             };
             if !self.fits(&next, gateway) {
@@ -215,7 +220,7 @@ async fn process_bundle(gateway: Gateway, open: OpenBundle, permit: Permit) {
     let span = traced::start_bundle_span(&open.submissions);
     let mut decisions = BundleDecisions::new(open.submissions);
     let mut builder = open.builder;
-    // transactions that the validators do not support must not hold up the others
+    // If the validators do not support signing policies, remove the submissions that use them and retry the rest.
     while let Err(refusal) = sequence_bundle(&gateway, builder, &mut decisions, &span).await {
         let (unsupported, others) =
             decisions.submissions.into_iter().partition(|pending| pending.policy_work.uses_policies());
@@ -236,7 +241,7 @@ async fn process_bundle(gateway: Gateway, open: OpenBundle, permit: Permit) {
 /// Certifies and forwards the bundle until this replica has applied it or the deadline passes.
 ///
 /// # Errors
-/// If the bundle uses signing policies, and too few validators support them.
+/// Fails if the bundle uses signing policies, and too few validators support them.
 async fn sequence_bundle(
     gateway: &Gateway,
     builder: BundleBuilder,
@@ -357,11 +362,13 @@ async fn unauthorised_decisions(
     decided.inspect_err(|fault| tracing::warn!(%fault, "cannot look up unauthorised transactions")).unwrap_or_default()
 }
 
-/// How long a duplicate of a transaction may still reach the log through any gateway, in milliseconds.
+/// The longest time, in milliseconds, that another submission of the same transaction may take to reach the log through
+/// any gateway.
 const DUPLICATE_ARRIVAL_MS_MAX: u64 = 60_000;
 
-/// Returns the decision for a transaction that was not sequenced because it is valid beyond `latest`. That limit
-/// advances with log time, so a later duplicate may still be sequenced.
+/// Returns the result for a transaction that was not sequenced because its `valid_until` exceeds the limit `latest`. If
+/// the excess is small, the outcome is reported as unknown instead of rejected. The limit advances with log time, so
+/// another submission of the transaction could still be sequenced.
 fn excess_validity_decision(member: &[u8], latest: LogTime) -> Option<Decision> {
     let received = ReceivedTransaction::decode(member).ok()?;
     let is_final = received.transaction().body.valid_until > latest.plus_millis(DUPLICATE_ARRIVAL_MS_MAX);
@@ -420,11 +427,11 @@ fn applied_decision(
     }
 }
 
-/// The decisions for each transaction in one bundle.
+/// The results to return to clients for each transaction in one bundle.
 struct BundleDecisions {
     submissions: Vec<PendingSubmission>,
     members: Vec<Option<Decision>>,
-    /// The number of the bundle's batch, and when the gateway learned it.
+    /// The batch number that the bundle received, and the time at which the gateway saw it applied.
     applied: Option<(u64, Instant)>,
 }
 
@@ -487,7 +494,7 @@ impl BundleDecisions {
                 pending.span.set("seriatim.batch", || saturating::to_i64(batch));
                 pending.span.past_until_now("response", applied_at);
             }
-            // the caller may have disconnected
+            // Ignore a send error, because the client may have disconnected.
             drop(pending.reply.send(decisions));
         }
         assert!(decisions.next().is_none(), "every decision belongs to a submission");
@@ -521,7 +528,7 @@ mod tests {
         }
     }
 
-    /// The number of bundles that may be in flight if validators have capacity for `at_once`.
+    /// Measures how many bundles may be in flight, given the number that the validators can process concurrently.
     async fn in_flight_limit(options: &GatewayOptions, at_once: usize) -> usize {
         let in_flight = Arc::new(InFlight::default());
         let capacity = || PoolCapacity { concurrent: at_once, idle: at_once };
@@ -534,7 +541,7 @@ mod tests {
             }
         };
         let granted = permits.len();
-        // All bundles complete at once, and the waiting task needs only one notification.
+        // Drop all permits at once, to check that a single notification is enough to wake the waiting task.
         permits.clear();
         let (_, _permit) = (&mut waiting).await;
         assert_eq!(in_flight.count.load(Ordering::Acquire), 1);

@@ -1,4 +1,5 @@
-//! Tracks bundles on their way into the log: those that no leader has accepted, and those that the leader is slow to commit.
+//! Tracks bundles that are not yet committed, either because no leader has accepted them or because the leader is slow
+//! to commit them.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, MutexGuard};
@@ -9,8 +10,8 @@ use seams::sync::Mutex;
 use sequencer::Status;
 use tokio::time::Instant;
 
-/// A bundle that starts within this time after another expired undelivered inherits its waiting time, because clients
-/// with short deadlines retry.
+/// The period after a bundle times out during which a new bundle is assumed to be the client's retry. The retry
+/// inherits the earlier bundle's waiting time, so that short client deadlines do not hide a long outage.
 const RETRY_WINDOW: Duration = Duration::from_secs(1);
 
 /// Tracks a node's bundle deliveries to the leader. Clones share the same state.
@@ -22,9 +23,10 @@ struct DeliveryState {
     last_id: u64,
     /// The time since which each undelivered bundle has been waiting, and its size in bytes.
     undelivered: BTreeMap<u64, (Instant, usize)>,
-    /// The beginning and the end of the last bundle's wait, if it ended without a delivery.
+    /// The start and end times of the most recent delivery, if it timed out.
     last_expired_wait: Option<(Instant, Instant)>,
-    /// On the leader, each bundle that is slow to commit, with the term and the last log index after its proposal.
+    /// The bundles that this leader has proposed but not committed promptly, as
+    /// `(digest, term, upper bound on the Raft log index)`.
     pending: Vec<(BundleDigest, u64, u64)>,
 }
 
@@ -47,14 +49,15 @@ impl Deliveries {
         self.state().undelivered.values().fold((Duration::ZERO, 0), add)
     }
 
-    /// On the leader: records a bundle that was proposed but is not applied yet. Returns the end of the log.
+    /// Records that this leader has proposed a bundle but not yet applied it. Returns the last Raft log index.
     pub(super) fn record_pending(&self, bundle: BundleDigest, status: &Status) -> u64 {
         let index = status.last_log.unwrap_or_default();
         self.state().pending.push((bundle, status.term, index));
         index
     }
 
-    /// On the leader: the index by which an earlier proposal of this bundle will be applied.
+    /// Returns an upper bound on the bundle's Raft log index if this leader has already recorded it as proposed but
+    /// uncommitted.
     pub(super) fn pending(&self, bundle: BundleDigest, status: &Status) -> Option<u64> {
         let (mut state, committed) = (self.state(), status.committed.map(|id| id.index));
         state.pending.retain(|(_, term, index)| *term == status.term && committed < Some(*index));
@@ -66,7 +69,7 @@ impl Deliveries {
     }
 }
 
-/// An undelivered bundle.
+/// A guard that marks a bundle as not yet delivered to the leader, until it is dropped.
 pub(super) struct Delivery<'a> {
     deliveries: &'a Deliveries,
     id: u64,

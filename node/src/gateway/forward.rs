@@ -43,9 +43,9 @@ pub enum ForwardRequest {
     Configure(ConfigurationChange),
     /// A prover's attestation.
     Attest(Vec<u8>),
-    /// A change of the restore hold.
+    /// A change to the restrictions on parties after a restore from a backup.
     Hold(HoldUpdate),
-    /// The progress of the archive.
+    /// A confirmation of how much of the log the archive has stored.
     Archive(ArchiveConfirmation),
 }
 
@@ -56,14 +56,14 @@ pub enum ForwardResponse {
     Ordered(bool),
     /// The called node is not the leader. Holds the leader's address, if known.
     NotLeader(Option<String>),
-    /// The leader is overloaded; retry after this many milliseconds.
+    /// The leader is overloaded. The value is the retry delay in milliseconds.
     Overloaded(u64),
     /// The entry may have been committed, or may be committed later.
     Unknown(String),
     /// The leader refused to append the entry.
     Refused(String),
-    /// The leader has the bundle at or before this index, and has not applied it yet. A gateway of release 0.4.0 cannot read
-    /// this response, and repeats its request.
+    /// The leader has appended the bundle at or before the given Raft log index, but has not applied it yet. A gateway
+    /// running release 0.4.0 cannot decode this response, and retries.
     Pending(u64),
 }
 
@@ -104,7 +104,8 @@ pub(crate) async fn serve(gateway: &Gateway, body: &[u8]) -> Result<Bytes, CallE
         message: format!("the forwarded request cannot be read: {fault}"),
         retry_after: None,
     })?;
-    // Attestations are frequent and not latency-sensitive.
+    // Tell the sequencer that a follower is waiting for this commit. Skip this for attestations, which are frequent and
+    // not latency-sensitive.
     if !matches!(request, ForwardRequest::Attest(_)) {
         dependencies.sequencer.record_waiting_follower();
     }
@@ -113,7 +114,8 @@ pub(crate) async fn serve(gateway: &Gateway, body: &[u8]) -> Result<Bytes, CallE
     Ok(encode(&propose_once(dependencies, request, time_limit).await, 0))
 }
 
-/// Proposes a request, unless it is a bundle that this leader already has. A bundle's response is due after half of the time limit.
+/// Proposes a request to Raft, unless it is a bundle that is already pending on this leader. For a bundle, responds
+/// within half of `time_limit`.
 async fn propose_once(
     dependencies: &GatewayDependencies,
     request: ForwardRequest,
@@ -181,7 +183,7 @@ async fn propose(dependencies: &GatewayDependencies, request: ForwardRequest, de
         ForwardRequest::Hold(update) => update.encode(),
         ForwardRequest::Archive(confirmation) => confirmation.encode(),
     };
-    // this span lasts until the leader has applied the entry
+    // The `commit` span lasts until the leader has applied the entry.
     let commit = Span::child("commit", SpanKind::Internal, &Parent::current());
     commit.set("seriatim.node", || saturating::to_i64(sequencer.id()));
     match sequencer.propose(entry, deadline).await {
@@ -195,8 +197,8 @@ async fn propose(dependencies: &GatewayDependencies, request: ForwardRequest, de
     }
 }
 
-/// Whether the restore hold blocks a signer in the bundle. Gateways enforce the hold, but a node from an older release
-/// can join if the backup predates protocol 11.
+/// Whether any signer in the bundle is blocked after a restore. The leader checks this again because the forwarding
+/// gateway may run an older release that does not. Older nodes can join if the backup predates protocol 11.
 fn has_held_signer(state: &LedgerState, certified: &CertifiedBundle) -> bool {
     let Some(hold) = state.restore_hold() else { return false };
     let Ok(bytes) = bundle::unpack(&certified.bundle, state.limits()) else { return false };
@@ -213,8 +215,9 @@ pub(crate) fn misstates_members(signed: &SignedChange, members: &Members) -> boo
         && (members.changing || !members.learners.is_empty() || !members.voters.keys().eq(before.voters.keys()))
 }
 
-/// On the leader, waits until all earlier proposals are applied, and blocks further signed changes while the guard is
-/// held. Another leader is not bound by the lock, so the guarantee holds only in the term of the returned entry.
+/// Locks out governor-signed changes on the leader, then commits a no-op entry to wait until all earlier proposals are
+/// applied. Returns the lock guard and the entry's id. The lock is local to this node, so it is effective only during
+/// that entry's term.
 pub(crate) async fn lock_settings(
     dependencies: &GatewayDependencies,
 ) -> Result<(MutexGuard<'_, ()>, EntryId), MemberFault> {
@@ -224,7 +227,7 @@ pub(crate) async fn lock_settings(
     match dependencies.sequencer.propose(barrier.into(), Instant::now() + BARRIER_TIMEOUT).await {
         Ok(barrier) => Ok((guard, barrier.id)),
         Err(ProposeFault::NotLeader { leader }) => Err(MemberFault::NotLeader { leader }),
-        // nothing was changed, so the caller may try again
+        // Return a retryable error, because the no-op barrier entry changed nothing.
         Err(ProposeFault::Overloaded { .. } | ProposeFault::TooLarge { .. } | ProposeFault::Unknown(_)) => {
             Err(MemberFault::NotLeader { leader: None })
         }
@@ -251,7 +254,8 @@ async fn call_leader(
     timeout: Duration,
 ) -> Option<ForwardResponse> {
     let body = request.encode();
-    // a large request can fill the queue of a slow link, and the retransmission of one packet then takes seconds
+    // Extend the timeout for large requests. They can fill the queue of a slow link, where retransmitting one packet
+    // then takes seconds.
     let timeout = timeout + slowest_link_transfer_time(body.len()).min(timeout * 2);
     match transport.call_node(leader.id, &leader.address, Method::Forward, body, timeout).await {
         Ok(response) => decode(&response).ok(),
@@ -277,10 +281,12 @@ pub(super) async fn deliver_until_applied(gateway: &Gateway, bundle: CertifiedBu
                 }
                 wait_before_retry(gateway, response).await;
             };
-            // dropping the attempt loses only its response, and this replica learns the result when it applies the bundle
+            // Cancelling the attempt loses only the leader's response. This replica still learns the result when it
+            // applies the bundle.
             tokio::select! {
                 () = round => {}
-                // a new leader accepts writes after its first round of heartbeats
+                // Pause briefly after a leader change, because a new leader accepts writes only after its first
+                // heartbeats.
                 () = wait_for_leader_change(&dependencies.sequencer) => sleep(options.retry_pause / 4).await,
             }
             counters.repeated_forwards.fetch_add(1, Ordering::Relaxed);
@@ -290,11 +296,11 @@ pub(super) async fn deliver_until_applied(gateway: &Gateway, bundle: CertifiedBu
     delivery.into_iter().for_each(Delivery::expire);
 }
 
-/// Waits until it is worth sending a bundle to the same leader again.
+/// Waits before a bundle is resent to the same leader. The delay depends on the leader's last response.
 async fn wait_before_retry(gateway: &Gateway, response: Option<ForwardResponse>) {
     let (options, sequencer) = (&gateway.0.options, &gateway.0.dependencies.sequencer);
-    // A replica that installs a snapshot can skip the bundle's entry and miss its result. Resending the bundle then
-    // obtains the result.
+    // Retry once this replica has passed the bundle's log index. If it skipped the entry by installing a snapshot,
+    // resending the bundle is the only way to get the result.
     let wait_past_index = async |index: Option<u64>| {
         drop(sequencer.watch_applied().wait_for(|applied| *applied >= index).await);
         sleep(options.forward_timeout).await;
@@ -316,17 +322,17 @@ async fn wait_before_retry(gateway: &Gateway, response: Option<ForwardResponse>)
     }
 }
 
-/// Returns when another node leads, or the same node in a new term.
+/// Waits until there is a new leader, or the same leader is elected in a new term.
 async fn wait_for_leader_change(sequencer: &Sequencer) {
     let mut leadership = sequencer.watch_leadership();
     let before = *leadership.borrow();
-    // an error means that the node is stopping
+    // Ignore an error from the watch, which only means that the node is stopping.
     drop(
         leadership.wait_for(|now| now.leader.is_some() && (now.leader, now.term) != (before.leader, before.term)).await,
     );
 }
 
-/// Why a change of the configuration is not confirmed.
+/// The reason why a configuration change failed or could not be confirmed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigureFault {
     /// The change has no effect, because it alters nothing or is not allowed.
@@ -352,7 +358,7 @@ pub(crate) async fn configure(
 /// Commits an attestation to the log.
 ///
 /// # Errors
-/// If the attestation is not stored, or unconfirmed by the deadline.
+/// Fails if the attestation is not stored, or unconfirmed by the deadline.
 pub(crate) async fn attest(
     dependencies: &GatewayDependencies,
     attestation: Vec<u8>,
@@ -368,7 +374,7 @@ pub(crate) async fn commit_update(
     deadline: Instant,
 ) -> Result<(), ConfigureFault> {
     match commit_with_retries(dependencies, request, deadline).await {
-        // Such an entry never changes the ledger itself, so a result of no effect counts as success.
+        // Treat `NoEffect` as success, because an entry that produces no batch never changes the ledger itself.
         Ok(()) | Err(ConfigureFault::NoEffect) => Ok(()),
         Err(fault) => Err(fault),
     }
@@ -381,7 +387,7 @@ async fn commit_with_retries(
 ) -> Result<(), ConfigureFault> {
     while Instant::now() < deadline {
         let timeout = deadline.saturating_duration_since(Instant::now()).min(Duration::from_secs(2));
-        // dropping the attempt loses only its response, as a timeout does
+        // Abandon the attempt if the leader changes. Only its response is lost, as with a timeout.
         let response = tokio::select! {
             response = try_deliver(dependencies, &request, timeout) => response,
             () = wait_for_leader_change(&dependencies.sequencer) => None,

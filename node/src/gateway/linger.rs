@@ -9,7 +9,8 @@ use seams::saturating;
 
 /// The maximum time that a small bundle waits for more submissions.
 pub(super) const PAUSE_MAX: Duration = Duration::from_millis(25);
-/// A small bundle may always wait this long for the previous bundle, which is enough on a local network.
+/// The lower bound on how long a small bundle may wait for the previous bundle to complete. This is enough on a local
+/// network.
 pub(super) const PAUSE_MIN: Duration = Duration::from_millis(5);
 /// How long a small bundle waits for the previous bundle's clients to submit again.
 pub(super) const LINGER: Duration = Duration::from_millis(1);
@@ -17,14 +18,14 @@ const _: () = assert!(
     LINGER.as_micros() <= PAUSE_MIN.as_micros() && PAUSE_MIN.as_micros() <= PAUSE_MAX.as_micros(),
     "no wait of a bundle is longer than PAUSE_MAX"
 );
-/// Divisor of the moving average: one bundle counts for an eighth.
+/// The smoothing factor of the moving average of latency. Each new sample has a weight of one eighth.
 const AVERAGE_DIVISOR: u64 = 8;
-/// The recorded minimum latency rises by one part in this number with each bundle, because the network or the disk may
-/// have changed.
+/// Controls how fast the recorded minimum latency drifts upwards, so that it adapts to a slower network or disk. Each
+/// bundle raises the minimum by `1 / MINIMUM_DECAY_DIVISOR` of its value.
 const MINIMUM_DECAY_DIVISOR: u64 = 16_384;
 
-/// Tracks the moving average and the minimum of the time from a bundle's certification until this node applies it. The
-/// ratio of the two indicates load, because disk and network latency add to both.
+/// Estimates how long a small bundle should wait for more submissions. It infers load from the ratio of average to
+/// minimum commit latency, because a slow disk or network raises both values.
 #[derive(Debug, Default)]
 pub(super) struct BundleLinger {
     average_micros: AtomicU64,
@@ -32,7 +33,7 @@ pub(super) struct BundleLinger {
 }
 
 impl BundleLinger {
-    /// Records the ordering time of one bundle.
+    /// Records the time from a bundle's certification until this node began to apply it.
     pub(super) fn record(&self, latency: Duration) {
         let latency = saturating::micros(latency).max(1);
         // Concurrent updates may lose a sample, which is harmless.
@@ -54,8 +55,8 @@ impl BundleLinger {
         self.average_micros.store(0, Ordering::Relaxed);
     }
 
-    /// Returns how long after its start an in-flight bundle may delay a small bundle. The delay grows with load, but
-    /// not with slow disks or distant nodes.
+    /// Returns how long a small bundle may wait, measured from when the previous bundle was sent. The time grows with
+    /// load, but not with slow disks or distant nodes.
     pub(super) fn pause(&self) -> Duration {
         let average = self.average_micros.load(Ordering::Relaxed);
         let minimum = self.minimum_micros.load(Ordering::Relaxed).max(1);
@@ -74,7 +75,7 @@ mod tests {
         linger.pause()
     }
 
-    /// The pause after bundles that each took `millis`, on a ledger where ordering takes 1 ms when idle.
+    /// Returns the wait time for small bundles after the commit latency has risen from 1 ms to `millis`.
     fn pause_under_load(millis: u64) -> Duration {
         pause_after([vec![1; 10], vec![millis; 100]].concat())
     }

@@ -27,7 +27,7 @@ use super::{Gateway, PendingSubmission};
 /// How long a trace stays open for its batch's attestation.
 const ATTESTATION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Starts the span of a bundle that has just been closed.
+/// Starts the trace span for a newly built bundle, and links it to the spans of the bundle's sampled submissions.
 pub(super) fn start_bundle_span(submissions: &[PendingSubmission]) -> Span {
     if !seams::traces::are_on() {
         return Span::default();

@@ -1,10 +1,10 @@
-//! The responses to submissions that the signing policies did not admit.
+//! Decides the response to submissions that a party's signing policy did not authorise.
 //!
 //! Invariants:
 //! 1. A rejection is final only if no party other than the sender can still make the transaction commit. After a key
 //!    rotation, a counterparty can sign the same id again while the other signatures remain valid.
-//! 2. On a private ledger, the response to a transaction signed with keys that never belonged to the party does not
-//!    depend on whether its id is in the log.
+//! 2. On a private ledger, a sender whose keys never belonged to the party cannot learn from the response whether the
+//!    transaction id is in the log.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -42,7 +42,7 @@ pub(super) fn decisions(
     };
     let mut decisions = Vec::new();
     for submission in layout.submissions() {
-        // the members of a submission are refused together
+        // Skip submissions that were not refused. A refusal always covers all transactions of a submission.
         let Some(members) = submission.members.clone().map(refused).collect::<Option<Vec<_>>>() else { continue };
         let is_final = is_refusal_final(state, &members)?;
         for (index, member) in submission.members.clone().zip(&members) {
@@ -53,12 +53,14 @@ pub(super) fn decisions(
     Ok(decisions)
 }
 
-/// Whether the refusal is final: one party is the sole signer of every transaction, it used retired keys, and none of
-/// the transactions is in the log.
+/// Whether an unauthorised submission can be reported as permanently rejected. This requires that one party signed
+/// every transaction alone, with keys that it has since replaced, and that none of the transactions is in the log.
 fn is_refusal_final(state: &LedgerState, members: &[RefusedMember<'_>]) -> Result<bool, StateFault> {
     let Some(party) = members.iter().find_map(RefusedMember::retired_signer) else { return Ok(false) };
     for member in members {
-        // A copy with the new keys may follow in the same batch. Any other result means that the outcome may have been pruned.
+        // Do not report a final rejection if the transaction has, or may have had, an outcome. A duplicate signed with
+        // the new keys may be in the same batch, and a result other than `Rejected` means that an outcome may have been
+        // pruned.
         if *member.result != MemberResult::Rejected || state.transaction(&member.received.id())?.is_some() {
             return Ok(false);
         }
@@ -81,12 +83,14 @@ impl RefusedMember<'_> {
         Some(*party)
     }
 
-    /// Whether the sole signer's keys satisfy the policy that they name. Validators have verified the signatures.
+    /// Whether the sole signer's keys satisfy the earlier policy version that the transaction refers to. Validators
+    /// have already verified the signatures.
     fn was_once_authorised(&self, state: &LedgerState, party: Party) -> Result<bool, StateFault> {
         let Some(authorization) = self.received.authorizations().next() else { return Ok(false) };
         let Authorization::Policy { id, .. } = &*authorization else { return Ok(true) };
         let revisions = state.policies(&[party])?.0.into_iter().flatten().next().map_or(0, |it| it.revision);
-        // a binary search, because recoveries and vetoes add any number of revisions to a version
+        // Find the policy version by binary search over the party's policy changes. Its index cannot be computed,
+        // because starting or vetoing a key recovery adds a change without creating a version.
         let mut range = 0..revisions;
         while !range.is_empty() {
             let middle = range.start.midpoint(range.end);

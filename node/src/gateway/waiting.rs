@@ -11,8 +11,8 @@ use tokio::time::Instant;
 
 use crate::state_machine::Observer;
 
-/// The capacity of a bundle's result channel. A bundle is skipped at most once per set of certificates, and applied
-/// once.
+/// The capacity of a bundle's result channel. A bundle can have several results, because each attempt with outdated
+/// validator certificates is reported as skipped before the bundle is finally applied.
 const RESULT_CHANNEL_CAPACITY: usize = 8;
 
 /// A sequenced bundle that this replica has processed.
@@ -33,7 +33,8 @@ pub struct BundleWaiters {
 }
 
 impl BundleWaiters {
-    /// Registers a bundle. The receiver gets its results.
+    /// Registers a waiter for a bundle. The returned receiver gets a result each time this replica processes the
+    /// bundle.
     pub(super) fn register(
         self: &Arc<Self>,
         bundle: BundleDigest,
@@ -72,7 +73,7 @@ impl Observer for BundleWaiters {
         let Some(senders) = bundles.get(&bundle) else { return };
         let decided = Arc::new(AppliedBundle { entry: entry.clone(), started_at, finished_at: Instant::now() });
         for sender in senders {
-            // a full channel already holds the result
+            // Ignore a send error, because a full channel already contains the bundle's result.
             drop(sender.try_send(Arc::clone(&decided)));
         }
     }

@@ -1,9 +1,10 @@
-//! How much work a gateway keeps in flight. Admission and bundling both take their limits from here.
+//! Computes the in-flight window, which limits how much work a gateway admits and how many bundles it processes
+//! concurrently.
 //!
-//! Within one region, a few bundles keep the CPUs busy. Across sites, the network also has to hold a full bundle for
-//! every few milliseconds of its delay, or requests would wait for each other's round trips. The window also grows with
-//! the number of validators that are busy at once. Idle validators add nothing, so the window stays small while the
-//! nodes are the bottleneck. The gateway's queue limits still bound the memory.
+//! Within one region, a few bundles keep the CPUs busy. Across regions, one more bundle must be in flight for every few
+//! milliseconds of network delay, or requests would wait for each other's round trips. The window also grows with the
+//! number of busy validators. Idle validators add nothing, so the window stays small while the nodes are the
+//! bottleneck. The gateway's queue limits still bound the memory.
 
 use std::time::Duration;
 
@@ -14,23 +15,25 @@ use super::GatewayOptions;
 use super::linger::PAUSE_MIN;
 use crate::round_trips::SAME_REGION_RTT_MAX;
 
-/// Admission is measured in pieces. A piece is one transaction or this many bytes, which cost about the same.
+/// The number of bytes that admission control counts as one unit of work. Processing 4 KiB costs about as much as one
+/// transaction, which is also one unit.
 pub(crate) const PIECE_BYTES: usize = 4 * 1_024;
-/// The capacity of the bulk lane within one region, in pieces. With few validators, this allows two bundles in flight
-/// (each up to 256 transactions or 1 MiB) and one being filled. Four times the capacity increased latency without
-/// raising throughput.
+/// The base capacity of the gateway's main (bulk) queue, in units of one transaction or 4 KiB. With few validators,
+/// this allows two bundles in flight (each up to 256 transactions or 1 MiB) and one being filled. Quadrupling the
+/// capacity increased latency without raising throughput.
 pub(crate) const BULK_PIECES_MAX: u32 = 3 * 256;
-/// The capacity of the light lane within one region, in pieces.
+/// The base capacity of the gateway's low-latency queue, in units of one transaction or 4 KiB.
 pub(crate) const LIGHT_PIECES_MAX: u32 = 128;
-/// The maximum number of bundles spread over the network delay, which leaves permits for the bundles that are being
-/// processed.
+/// The maximum number of extra in-flight bundles that compensate for network delay. The cap leaves permits for the
+/// bundles that are being processed.
 const SPACED_BUNDLES_MAX: u32 = 40;
 
-/// The extra in-flight capacity that network delay and busy validators add to the base limits. The default adds
-/// nothing.
+/// The extra capacity that is added to the gateway's base in-flight limits, to account for network delay and for the
+/// number of busy validators. The default adds nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Window {
-    /// The time between two bundles that are not full. Without it, a burst would use all permits and then wait for a round trip.
+    /// The interval between sending partly filled bundles, or `None` within one region. Without this pacing, a burst
+    /// would use all permits and then wait for a round trip.
     pub(super) spacing: Option<Duration>,
     pub(super) extra_bundles: usize,
     pub(crate) extra_bulk_pieces: usize,
@@ -66,13 +69,14 @@ impl Window {
         }
     }
 
-    /// The limit of bundles in flight per lane, if the validators can check `at_once` at a time.
+    /// Returns the limit on in-flight bundles per submission queue, given the number of bundles that the validators can
+    /// process concurrently.
     pub(super) fn bundle_limit(&self, options: &GatewayOptions, at_once: usize) -> usize {
         (options.bundles_in_flight.max(at_once + 1) + self.extra_bundles).min(options.bundles_in_flight_max)
     }
 }
 
-/// The pieces that the gateway's queue can hold beyond the base limits.
+/// Returns how far the gateway's queue limit exceeds the base admission limits, in units of one transaction or 4 KiB.
 fn spare_queue_pieces(options: &GatewayOptions) -> usize {
     let queue = options.queued_transactions_max.min(options.queued_bytes_max / PIECE_BYTES);
     queue.saturating_sub(saturating::to_usize(BULK_PIECES_MAX + LIGHT_PIECES_MAX))

@@ -24,7 +24,7 @@ struct RefusedCalls {
     logged_at: Mutex<Option<Instant>>,
 }
 
-/// An interceptor that admits only calls that name this node's ledger or no ledger.
+/// An interceptor that refuses calls addressed to another ledger. Calls that do not specify a ledger are accepted.
 #[derive(Debug, Clone)]
 pub(super) struct LedgerIdentityInterceptor(pub(super) Api);
 

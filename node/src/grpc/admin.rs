@@ -22,7 +22,7 @@ use crate::api::{Api, ENVELOPE_KEY, MemberAdminClient};
 
 /// Marks a request that a node has forwarded, so that it is not forwarded again.
 const FORWARDED_METADATA_KEY: &str = "seriatim-forwarded";
-/// Timeout of a forwarded change.
+/// The timeout for a membership change that is forwarded to the leader.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(25);
 const _: () = assert!(FORWARD_TIMEOUT.as_millis() > CHANGE_TIMEOUT.as_millis(), "the leader's own timeout comes first");
 
@@ -49,7 +49,8 @@ impl AdminService {
     ) -> AdminReply {
         self.check_addressee(&request)?;
         let forwarded = request.metadata().contains_key(FORWARDED_METADATA_KEY);
-        // a leader that is being removed has stepped down, and passes the request to its successor
+        // Allow a second forward if the request removes this node, because a leader steps down first and its successor
+        // performs the removal.
         let removes_this_node = matches!(change, MemberChange::Remove(node) if node == self.api.info().node);
         match self.api.change_members(&change).await? {
             ChangeResult::Applied(message) => reply(message),
@@ -67,8 +68,8 @@ impl AdminService {
         }
     }
 
-    /// Refuses a request that another node addressed to a different node. Requests from operators have no envelope and
-    /// are not checked.
+    /// Refuses a request that a peer intended for a different node. Requests from operators do not specify a target
+    /// node, and are not checked.
     fn check_addressee<T>(&self, request: &Request<T>) -> Result<(), Problem> {
         let Some(sealed) = request.metadata().get_bin(ENVELOPE_KEY) else { return Ok(()) };
         let admitted = self.api.replica()?.peers().admit_envelope(sealed.to_bytes().unwrap_or_default());

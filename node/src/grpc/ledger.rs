@@ -20,7 +20,7 @@ use crate::api::governance::Submitter;
 use crate::api::updates::{FilteredUpdate, UpdateContent, UpdateFilter};
 use crate::api::{Api, RateLimitKey, Reader};
 
-/// Messages buffered for a slow reader before its stream waits.
+/// The maximum number of response messages buffered per stream before backpressure applies.
 const BUFFERED_MESSAGES_MAX: usize = 8;
 
 /// The gRPC service that the SDK calls.
@@ -58,7 +58,8 @@ impl LedgerService {
         self.api.authenticate_reader(request_peer(request.extensions()), credentials)
     }
 
-    /// Runs a pipeline over a stream of requests. Results are returned in groups.
+    /// Spawns a task that submits a stream of requests. Each item of the returned stream holds the results that were
+    /// ready at that time.
     fn pipeline<T: Send + 'static>(
         &self,
         method: &'static str,
@@ -68,7 +69,7 @@ impl LedgerService {
         let client = RateLimitKey::from_extensions(requests.extensions());
         let (sender, results) = mpsc::channel(BUFFERED_MESSAGES_MAX);
         let api = self.api.clone();
-        // the headers apply to every request of the stream
+        // Read the trace context from the headers once, because it applies to every request in the stream.
         let arrival = Arrival::with_headers(requests.metadata().as_ref(), Call::Grpc(method));
         let requests = requests.into_inner().map(move |message| message.map(&request));
         self.api.spawn(

@@ -1,7 +1,7 @@
 //! Requests a signature from every member, and decides when enough members have responded.
 //!
-//! A majority is enough. Voters that are no further away than that majority get a short grace period, so that a healthy
-//! cluster still collects every signature. A voter that misses the grace period is not waited for until it has
+//! A majority is enough. Voters whose round-trip time is similar to that majority's get a short grace period, so that a
+//! healthy cluster still collects every signature. A voter that misses the grace period is not waited for until it has
 //! responded promptly again.
 
 use std::collections::BTreeSet;
@@ -25,7 +25,7 @@ pub(super) struct SignatureCollection<'a> {
     heads: &'a HeadExchange,
     members: &'a Members,
     calls: FuturesUnordered<BoxFuture<'static, (NodeId, Option<Bytes>)>>,
-    /// The members whose responses are still worth waiting for.
+    /// The members that have not responded yet, and that are waited for until the grace period ends.
     awaited_members: BTreeSet<NodeId>,
     signers: Vec<NodeId>,
     /// The end of the grace period, which starts when a majority has signed.
@@ -44,8 +44,8 @@ impl<'a> SignatureCollection<'a> {
         Self { heads, members, calls, awaited_members, signers: vec![local_id], grace_end: None }
     }
 
-    /// Returns the next member that has responded or failed, or `None` once the remaining members are not worth waiting
-    /// for.
+    /// Returns the next member that has responded or failed. Returns `None` once the grace period has ended or no
+    /// awaited member is left.
     pub(super) async fn next_within_grace_period(&mut self) -> Option<(NodeId, Option<Bytes>)> {
         let Some(grace_end) = self.grace_end else { return self.next().await };
         self.awaited_members.first()?;
@@ -65,8 +65,8 @@ impl<'a> SignatureCollection<'a> {
         Some((node, response))
     }
 
-    /// Records a valid signature, and starts the grace period once a majority has signed. Clients may trust the keys of
-    /// the voters or of all members, so both sets need a majority.
+    /// Records a member's valid signature, and starts the grace period for slower members once a majority has signed. A
+    /// majority is required both of the voters and of all members, because clients may trust either set of keys.
     pub(super) fn record_signer(&mut self, signer: NodeId) {
         self.signers.push(signer);
         let voters = &self.members.voters;

@@ -1,4 +1,5 @@
-//! Collects the nodes' signatures of statements for offline proofs: an asset's first description, or a party's policy.
+//! Collects node signatures on facts that clients verify offline: the first description that an issuer published for an
+//! asset, or a party's signing policy.
 //!
 //! A peer signs only statements that its own state confirms. The request uses the same RPC method as the head exchange,
 //! and is distinguished by a leading tag. Older binaries refuse the request.
@@ -20,15 +21,16 @@ use tokio::time::{Instant, timeout};
 
 use super::{CATCH_UP_TIMEOUT, HeadExchange, IDLE_INTERVAL, SignatureCollection};
 
-/// The number of entries at which a statement cache is cleared. The limit is needed because any client can describe
-/// assets and set policies.
+/// The number of co-signed statements at which their cache is cleared. The limit is needed because any client can
+/// create new asset descriptions and signing policies.
 const CACHED_STATEMENTS_MAX: usize = 4_096;
 
 /// A fact about the ledger that nodes co-sign.
 pub(super) trait Statement: Clone + BorshSerialize + BorshDeserialize {
-    /// The request prefix that identifies the statement type. A head statement has the node id in these bytes.
+    /// The prefix that identifies the statement type in a request. A head exchange request, which uses the same RPC
+    /// method, begins with a node id instead.
     const TAG: &'static [u8];
-    /// The cache key. One statement is cached per subject.
+    /// The id of the asset or policy that the statement is about, which is used as the cache key.
     type Subject: Ord;
 
     fn subject(&self) -> Self::Subject;
@@ -104,7 +106,7 @@ struct CosignedStatement<S> {
 
 type StatementCache<S> = Mutex<BTreeMap<<S as Statement>::Subject, CosignedStatement<S>>>;
 
-/// The latest statement about each subject that a majority has signed.
+/// Caches the latest majority-signed statement for each asset and each signing policy.
 #[derive(Debug, Default)]
 pub(super) struct StatementCaches {
     descriptions: StatementCache<FirstDescription>,
@@ -112,7 +114,7 @@ pub(super) struct StatementCaches {
 }
 
 impl HeadExchange {
-    /// Collects the members' signatures for the first description of an asset.
+    /// Collects the members' signatures on the first description that the issuer published for an asset.
     pub(crate) async fn signed_description(&self, found: (Sequence, AssetDescription)) -> SignedDescription {
         let first = first_description(&self.state, found);
         let collected = self.co_sign(&self.statements.descriptions, first, |_| true).await;
@@ -162,12 +164,12 @@ impl HeadExchange {
         collected
     }
 
-    /// Signs a peer's statement if this replica confirms it.
+    /// Co-signs a peer's statement about an asset description or signing policy, if this replica's state confirms it.
     pub(super) async fn serve_statement<S: Statement>(&self, body: &[u8]) -> Result<Bytes, CallError> {
         let refused = |message: &str| CallError::Refused { code: 409, message: message.to_owned(), retry_after: None };
         let statement = S::try_from_slice(body).ok().ok_or_else(|| refused("the statement cannot be decoded"))?;
         let (mut newest, last) = (self.newest_head.clone(), statement.last_position());
-        // if the replica does not catch up in time, the check below refuses the request
+        // Wait for this replica to catch up. If the wait times out, the check below refuses the request.
         drop(timeout(CATCH_UP_TIMEOUT, newest.wait_for(|head| head.size > last)).await);
         if !statement.is_confirmed_by(&self.state) {
             return Err(refused("this node's ledger does not confirm the statement"));

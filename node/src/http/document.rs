@@ -16,7 +16,8 @@ use super::{governance, policies, proofs, reads, submit, updates};
              desk. On a private ledger, send your parties' read credentials in the `Seriatim-Pass` header, \
              separated by commas."
     ),
-    // The empty requirement makes the credential optional. A header parameter would change generated signatures.
+    // The empty security requirement `()` makes the read credential optional. Declaring it as a header parameter
+    // instead would change the method signatures of generated clients.
     security((), ("read_credential" = [])),
     modifiers(&ReadCredentialScheme),
     paths(

@@ -1,4 +1,4 @@
-//! The ledger's settings, and the changes that its governors sign.
+//! HTTP handlers for the ledger's settings and for the changes that its governors sign.
 
 use axum::body::{Body, to_bytes};
 use axum::extract::State;
@@ -49,7 +49,7 @@ pub(super) async fn signed_changes(
     respond(SignedChangesView { first, changes, next: (next <= status.changes).then_some(next) })
 }
 
-/// A change with enough signatures.
+/// A configuration change that the required number of governors have signed.
 #[derive(Debug, Deserialize, ToSchema)]
 #[schema(as = ChangeSubmission)]
 #[serde(deny_unknown_fields)]

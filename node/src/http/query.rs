@@ -6,7 +6,8 @@ use proto::convert::Consistency;
 use serde::Deserialize;
 use utoipa::{IntoParams, ToSchema};
 
-/// `linearizable` (everything that any node has acknowledged), `local`, or `at-least:SIZE`.
+/// The consistency level of a read: `linearizable` (includes everything that any node has acknowledged), `local`, or
+/// `at-least:SIZE`.
 #[derive(Debug, Deserialize, ToSchema)]
 #[schema(as = Consistency, pattern = "^(linearizable|local|at-least:[0-9]+)$", example = "linearizable")]
 pub(super) struct ConsistencyText(String);

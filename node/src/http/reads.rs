@@ -24,7 +24,7 @@ use crate::api::{Api, Reader};
 
 /// The maximum number of asset descriptions in a receipt. Each description may need a call to every peer.
 const DESCRIPTIONS_MAX: usize = 64;
-/// The maximum number of policy statements that are collected concurrently for one receipt.
+/// The maximum number of signing policies for which node signatures are collected concurrently for one receipt.
 const CONCURRENT_STATEMENTS_MAX: usize = 16;
 
 /// Get this node's role, progress and disk usage

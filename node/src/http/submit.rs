@@ -29,11 +29,11 @@ use super::{JsonResult, respond};
 use crate::api::{Api, RateLimitKey};
 use crate::message_limits::{self, REQUEST_BYTES_MAX};
 
-/// The maximum number of submissions in a request, each of which gets a result. Only empty submissions are small enough
-/// to reach this limit.
+/// The maximum number of submissions in a request, which bounds the size of the response. The request size limit is
+/// reached first unless the request contains empty submissions.
 const SUBMISSIONS_MAX: usize = 50_000;
 
-/// One submission, or several.
+/// The body of a submit request: either one submission in `transactions`, or several in `submissions`.
 #[derive(Debug, Deserialize, ToSchema)]
 #[schema(as = Submissions)]
 #[serde(deny_unknown_fields)]
@@ -174,7 +174,8 @@ fn single_response(result: SubmissionResult) -> JsonResult {
         Decision::Sequenced { .. } | Decision::Rejected(_) => None,
     });
     if let Some(problem) = unknown {
-        // a status such as 403 would claim that the transaction can no longer commit
+        // Report the outcome as unknown, because an HTTP status such as 403 would imply that the transaction can no
+        // longer commit.
         return Err(problem.with_unknown_outcome().into());
     }
     match responses.iter().find_map(direct_rejection_reason).or_else(|| responses.iter().find_map(rejection_reason)) {

@@ -1,4 +1,5 @@
-//! Updates as server-sent events. The event's id is the batch number, so a reader that reconnects continues where it stopped.
+//! Streams ledger updates as server-sent events. Each event's id is its batch number, so a client that reconnects
+//! resumes where it stopped.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -28,7 +29,7 @@ const INCARNATION_HEADER: &str = "seriatim-incarnation";
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(super) struct UpdatesQuery {
-    /// The first batch; 0 means the next one.
+    /// The number of the first batch to send, or 0 to start at the next new batch.
     #[serde(default)]
     from: u64,
     /// The parties to include, separated by commas; empty means all that the caller may see.
@@ -37,7 +38,7 @@ pub(super) struct UpdatesQuery {
     /// Whether to include the outcome records.
     #[serde(default)]
     records: bool,
-    /// Whether to report the newest head when batches are left out.
+    /// Whether to send the newest head as a progress report when the party filter skips batches.
     #[serde(default)]
     progress: bool,
     /// The value of the `Seriatim-Incarnation` header of the stream to resume. The request is refused if the ledger has
@@ -93,7 +94,8 @@ fn expect_incarnation(current: Option<&str>, expected: &str) -> Result<(), Probl
                  holdings again, and subscribe from their head"
             ),
         )),
-        // without an incarnation, a lagging member cannot be distinguished from a node of another cluster
+        // Ask the client to retry, because a node that does not know its incarnation yet may be either a lagging member
+        // or part of another cluster.
         None => Err(Problem::new(ProblemKind::Starting, "this node does not know the cluster's incarnation yet")),
     }
 }

@@ -15,13 +15,13 @@ use storage::{
 
 use super::Integrity;
 
-/// The maximum number of partly read files whose running hashes a snapshot retains. It exceeds the number of peers and
-/// backups that read concurrently.
+/// The maximum number of partly read files whose running hash a snapshot tracks. The limit exceeds the number of peers
+/// and backups that read concurrently.
 const READERS_MAX: usize = 8;
 
 type Rows = Vec<(Bytes, Bytes)>;
 
-/// Wraps a store or detached tables, and reports any corruption that an operation encounters.
+/// A wrapper around a key-value store or its `DetachedTables` that reports any corruption that an operation encounters.
 #[derive(Debug)]
 pub(super) struct MonitoredStore<T> {
     pub(super) inner: T,
@@ -69,7 +69,8 @@ impl KvStore for MonitoredStore<Arc<dyn KvStore>> {
         self.report_corruption(self.inner.expire(table, expiry))
     }
 
-    /// A corrupt file does not fail the call: Raft needs a snapshot to compact the log, and the node may have to keep voting.
+    /// Takes a snapshot. A corrupt file is reported but does not fail the call, because Raft needs a snapshot to
+    /// compact the log and the node may have to keep voting.
     fn checkpoint(
         &self,
         label: Bytes,
@@ -128,7 +129,7 @@ impl KvStore for MonitoredStore<Arc<dyn KvStore>> {
     }
 }
 
-/// Detached tables are monitored too, because they share their files with the store.
+/// Reports corruption in tables that were detached from the store, because they share their files with the store.
 impl DetachedTables for MonitoredStore<Box<dyn DetachedTables>> {
     fn scan(&self, table: Table, prefix: &[u8], from: &[u8], limit: usize) -> Result<Rows, StorageFault> {
         self.report_corruption(self.inner.scan(table, prefix, from, limit))
@@ -147,7 +148,8 @@ impl DetachedTables for MonitoredStore<Box<dyn DetachedTables>> {
     }
 }
 
-/// A snapshot that hashes each file while it is read in order, and withholds the last piece of a file that has changed.
+/// A snapshot that hashes each file as it is read sequentially, and fails the file's last read if the hash differs from
+/// the manifest.
 #[derive(Debug)]
 struct VerifyingSnapshot {
     inner: Arc<dyn SnapshotSource>,
@@ -163,7 +165,8 @@ impl VerifyingSnapshot {
         let earlier = partial_hashes.iter().position(|(name, hasher)| name == file && hasher.count() == offset);
         let earlier = earlier.and_then(|position| partial_hashes.remove(position)).map(|(_, hasher)| hasher);
         let mut is_intact = !piece.is_empty() || offset >= entry.length();
-        // if a transfer resumes in the middle of a file, only the receiver can verify that file
+        // Hash a file only if it is read from the start. If a transfer resumes in the middle of a file, only the
+        // receiver can verify that file.
         if let Some(mut hasher) = earlier.or_else(|| (offset == 0).then(Hasher::new)) {
             if hasher.update(&piece).count() >= entry.length() {
                 is_intact &= hasher.finalize() == entry.hash();
@@ -199,7 +202,7 @@ impl SnapshotSource for VerifyingSnapshot {
 
     fn discard(&self) {
         self.inner.discard();
-        // the active tables may share the corrupt file
+        // Request a scrub, because the active tables may share the corrupt file with the snapshot.
         self.integrity.request_scrub();
     }
 

@@ -1,4 +1,5 @@
-//! The file `log/INTEGRITY`: a BLAKE3 hash of the rest, a version byte, and the borsh encoding of [`IntegrityRecord`].
+//! Stores a node's corruption and scrub history in the file `log/INTEGRITY`. The file contains a BLAKE3 checksum, a
+//! version byte, and the borsh encoding of [`IntegrityRecord`].
 //!
 //! The record is stored with the log because it has to survive the loss of the tables. Older releases ignore it.
 
@@ -14,7 +15,8 @@ use super::Integrity;
 use crate::peers::{AppliedCluster, StoredCluster};
 
 const VERSION: u8 = 1;
-/// A disk that needs this many repairs in a day has to be replaced. Every repair costs the peers a full copy of the ledger.
+/// The maximum number of repairs in 24 hours, after which the disk must be replaced. Repairs are limited because each
+/// makes the peers send a full copy of the ledger.
 pub(super) const REPAIRS_PER_DAY_MAX: usize = 10;
 const DAY_MS: u64 = 86_400_000;
 
@@ -25,12 +27,13 @@ pub(super) struct IntegrityRecord {
     /// The first unresolved report of corruption in the log.
     pub(super) log_finding: Option<String>,
     pub(super) history: DiskHistory,
-    /// The number of complete scrub passes, and when the last one ended, in milliseconds of Unix time.
+    /// The number of scrubs that have run to completion.
     pub(super) last_scrub_pass: u64,
     pub(super) last_scrub_pass_ms: Option<u64>,
-    /// The last item that the unfinished scrub pass has verified.
+    /// The last item that the current scrub has verified, from which the scrub resumes after a restart.
     pub(super) scrub_cursor: Option<String>,
-    /// The members and the signed settings, from which a node without readable tables learns which peers to trust.
+    /// A copy of the cluster's members and signed settings, so that a node with unreadable tables still knows which
+    /// peers to trust.
     pub(super) cluster: Option<StoredCluster>,
 }
 
@@ -40,12 +43,13 @@ pub(super) struct DiskHistory {
     pub(super) incidents: u64,
     pub(super) last_finding: String,
     pub(super) repairs: u64,
-    /// When the repairs of the last day ended, in milliseconds of Unix time.
+    /// The completion times of the repairs in the last 24 hours, in Unix milliseconds.
     recent_repairs_ms: Vec<u64>,
 }
 
 impl IntegrityRecord {
-    /// Returns the default if there is no record yet, and `None` if it is corrupt.
+    /// Reads the integrity record. Returns an empty record if none is stored yet, and `None` if the stored record is
+    /// corrupt.
     pub(super) fn read(volume: &dyn KvVolume) -> Result<Option<Self>, StorageFault> {
         volume.read_record()?.map_or(Ok(Some(Self::default())), |stored| Self::decode(&stored))
     }
@@ -70,8 +74,8 @@ impl IntegrityRecord {
         })
     }
 
-    /// Returns the field that holds the unresolved finding for `kind`. Snapshots have none, because a corrupt snapshot
-    /// is discarded immediately.
+    /// Returns the field that holds the unresolved corruption report for `kind`. Returns `None` for snapshots, because
+    /// a corrupt snapshot is discarded immediately.
     pub(super) const fn unresolved_finding_mut(&mut self, kind: DataKind) -> Option<&mut Option<String>> {
         match kind {
             DataKind::Tables => Some(&mut self.tables_finding),
@@ -80,7 +84,7 @@ impl IntegrityRecord {
         }
     }
 
-    /// Records a finding of corruption. Returns false if an unresolved finding already covers it.
+    /// Records a corruption report. Returns `false` if an earlier unresolved report already covers the same data.
     pub(super) fn add_finding(&mut self, kind: DataKind, finding: String) -> bool {
         let has_corrupt_tables = self.tables_finding.is_some();
         match self.unresolved_finding_mut(kind) {
@@ -100,7 +104,8 @@ impl IntegrityRecord {
 
     pub(super) fn add_repair(&mut self, now_ms: u64) {
         let history = &mut self.history;
-        // the warning may have been cleared since the finding
+        // Record the repaired corruption in the disk's incident history again, because an operator may have cleared
+        // that history since the corruption was found.
         history.last_finding = self.tables_finding.take().unwrap_or_default();
         history.repairs += 1;
         history.incidents = history.incidents.max(history.repairs);
@@ -115,18 +120,20 @@ impl IntegrityRecord {
 }
 
 impl Integrity {
-    /// Stores the members and the settings whenever they change. Runs until the replica stops.
+    /// Saves the cluster's members and settings in the integrity record whenever they change. Runs until the replica
+    /// stops.
     pub(crate) async fn record_cluster(
         self,
         mut applied: watch::Receiver<Arc<AppliedCluster>>,
         compute: Arc<dyn Compute>,
     ) {
-        // the rest of the registry changes several times a second
+        // Save only when the epoch, membership or incarnation changes, because the other cluster data changes several
+        // times a second.
         let version = |it: &AppliedCluster| (it.governance.head.epoch, it.membership_index, it.incarnation().is_some());
         let mut stored = self.stored_cluster().as_ref().map(version);
         loop {
             let cluster = applied.borrow_and_update().clone();
-            // after a crash, the state can be older than the record
+            // Save only newer versions, because after a crash the applied state can be older than the integrity record.
             if stored < Some(version(&cluster)) {
                 stored = Some(version(&cluster));
                 self.state().record.cluster = Some(cluster.to_stored());

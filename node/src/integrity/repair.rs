@@ -1,12 +1,13 @@
-//! Replaces corrupt tables before Raft starts. A running Raft ignores a snapshot that is not ahead of its commit position.
+//! Replaces corrupt tables. The repair runs before Raft starts, because Raft would ignore a snapshot that is not ahead
+//! of its commit index.
 //!
 //! 1. The node reports only the end of its log in the handshake, so that the peers can reject a disk that was rolled
 //!    back.
-//! 2. It builds a staged store at a committed position from which its log can continue. The store comes from a peer's
-//!    rows or a local snapshot, or is empty if the log was never purged.
-//! 3. It promotes the staged store, aligns the log with it, and clears the finding.
+//! 2. The node builds replacement tables in a staging area, at a committed position from which its log can continue.
+//!    They come from a peer or a local snapshot, or start empty if the log was never purged.
+//! 3. The node installs the replacement tables, aligns its log with them, and clears the corruption report.
 //!
-//! The corruption finding stays on disk throughout the repair, and a node that starts with a finding always aligns its
+//! The corruption report stays on disk throughout the repair, and a node that starts with a report always aligns its
 //! log. A crash at any step is therefore safe.
 
 use std::sync::Arc;
@@ -38,16 +39,17 @@ pub(super) const NO_SOURCE_MESSAGE: &str = "No peer with healthy and recent tabl
      (docs/runbooks/backup-and-restore.md)";
 /// The delay between attempts to fetch new tables.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
-/// The interval at which the repair lease is renewed.
+/// How often a repairing node renews the lease that makes other nodes postpone their planned repairs.
 const LEASE_RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a repair tries the peers before it falls back on the local log and snapshots, which are on the suspect
-/// disk.
+/// How long a repair tries to fetch tables from peers before it rebuilds them from the local log and snapshots. Peers
+/// are preferred because the local disk may be faulty.
 const LOCAL_FALLBACK_DELAY: Duration = Duration::from_secs(3);
-/// A planned repair is abandoned after this time without a source, or without a quorum among the others.
+/// How long a planned repair waits for a peer with healthy tables, or for the other voters to regain a quorum, before
+/// it is abandoned.
 const PLANNED_REPAIR_WAIT_MAX: Duration = Duration::from_secs(5);
 const COPY_CHUNK_BYTES: usize = 1 << 20;
 
-/// The dependencies of [`open_state`].
+/// The components that [`open_state`] needs to open and, if necessary, repair a replica's tables.
 pub(crate) struct RepairDependencies {
     pub(crate) integrity: Integrity,
     pub(crate) transport: Arc<dyn Transport>,
@@ -69,7 +71,8 @@ pub(crate) async fn open_state(
         let kv: Arc<dyn KvStore> = Arc::new(MonitoredStore { inner, integrity: integrity.clone() });
         integrity.state().tables = Some(Arc::downgrade(&kv));
         let opened = LedgerState::open(Arc::clone(&kv), identity, Limits::V1);
-        // the store's checksums cannot detect a missing row
+        // Report inconsistent signing policies as table corruption, because the store's checksums cannot detect a
+        // missing row.
         if let Err(StateFault::PoliciesCorrupt(detail)) = &opened {
             let fault = StorageFault::corruption(
                 crate::data_dir::LEDGER_DIRECTORY.as_ref(),
@@ -86,7 +89,8 @@ pub(crate) async fn open_state(
     if let Some(position) = position.as_ref().filter(|_| may_be_replaced) {
         align_log(&**log, position.last).await?;
     }
-    // Raft restores the newest snapshot if that is ahead of the tables
+    // Check that the state covers all purged log entries. The newest snapshot counts too, because Raft restores it if
+    // it is ahead of the tables.
     let snapshot_end = state.newest_snapshot()?.map_or(0, |snapshot| snapshot_end_index(&*snapshot));
     let (end, begin) = (snapshot_end.max(position.map_or(0, |it| it.last.index + 1)), LogExtent::read(&**log)?.begin);
     if end < begin {
@@ -109,12 +113,13 @@ fn snapshot_end_index(snapshot: &dyn SnapshotSource) -> u64 {
 /// Runs the pending repair, if any. Returns whether the tables were replaced.
 async fn repair_if_due(options: &ReplicaOptions, dependencies: &RepairDependencies) -> Result<bool, ReplicaFault> {
     let integrity = &dependencies.integrity;
-    // a scrub may have cleared the finding while the replica was stopping
+    // Cancel the repair if a scrub cleared the corruption report while the replica was stopping.
     if !integrity.has_corrupt_tables() {
         integrity.0.pending_repair.send_replace(None);
         return Ok(false);
     }
-    // a cluster of fewer than three voters can never spare a running voter, but this node is already stopped
+    // With fewer than three voters, repair at startup while this node is down anyway, because stopping a running voter
+    // would lose the quorum.
     let is_small_cluster = integrity.stored_cluster().is_some_and(|cluster| cluster.members.voters.len() < 3);
     let on_restart = is_small_cluster.then_some(RepairMode::Planned);
     let Some(mode) = integrity.pending_repair().or(on_restart) else { return Ok(false) };
@@ -142,9 +147,9 @@ async fn repair_if_due(options: &ReplicaOptions, dependencies: &RepairDependenci
     }
 }
 
-/// Proof that the staged store is complete, verified and closed.
+/// A token showing that the replacement tables are complete, verified and closed.
 struct StagedTables {
-    /// The index after the last log entry that the staged store includes.
+    /// The Raft log index that follows the last entry applied to the replacement tables.
     end_index: u64,
 }
 
@@ -154,7 +159,7 @@ struct Repair<'a> {
     mode: RepairMode,
     peers: Peers,
     fetcher: Fetcher,
-    /// The new state has to include every entry before this index.
+    /// The first index in this node's Raft log. The replacement tables must include every earlier entry.
     log_begin: u64,
 }
 
@@ -180,7 +185,7 @@ impl<'a> Repair<'a> {
     async fn run(self, needs_quorum: bool) -> Result<(), ReplicaFault> {
         let (integrity, mut exclusion) = (&self.dependencies.integrity, self.peers.watch_exit_reason());
         let (has_source, needs_lease) = watch::channel(self.mode == RepairMode::Planned);
-        // cancelling the first branch loses only the staged store
+        // Cancelling `stage_tables` is safe, because only the partly built replacement tables are lost.
         let staged = tokio::select! {
             staged = self.stage_tables(&has_source) => staged?,
             () = self.renew_lease(needs_lease, needs_quorum) => {
@@ -203,8 +208,8 @@ impl<'a> Repair<'a> {
         Ok(promoted.map_err(StateFault::Storage)?)
     }
 
-    /// Renews the repair lease while this repair has a source, so that other planned repairs wait. Returns when the
-    /// cluster needs this node's vote again.
+    /// Renews the lease that makes other nodes postpone their planned repairs, for as long as `needs_lease` is true.
+    /// Returns only if `needs_quorum` is set and the other voters have lost their quorum.
     async fn renew_lease(&self, needs_lease: watch::Receiver<bool>, needs_quorum: bool) {
         let mut last_quorum = Instant::now();
         while !needs_quorum || last_quorum.elapsed() < PLANNED_REPAIR_WAIT_MAX {
@@ -245,7 +250,8 @@ impl<'a> Repair<'a> {
             if !has_peers || (self.mode == RepairMode::Planned && waited >= PLANNED_REPAIR_WAIT_MAX) {
                 return Err(ReplicaFault::Unrepaired(obstacle));
             }
-            // peers need some time to confirm this node's restart
+            // Wait before reporting that no healthy peer is reachable, because peers need some time to confirm this
+            // node's restart.
             if waited >= LOCAL_FALLBACK_DELAY || obstacle != NO_SOURCE_MESSAGE {
                 integrity.set_activity(obstacle);
             }
@@ -263,13 +269,13 @@ impl<'a> Repair<'a> {
             .map_err(FetchFault::Unavailable)?;
         let state = Arc::new(self.empty_state().await.map_err(FetchFault::Disk)?);
         let (position, import) = self.fetcher.download(&located, &state).await?;
-        // this verifies the unspent outputs against the head
+        // Finish the import, which also verifies the unspent outputs against the head.
         offload(&*self.dependencies.compute, move || state.finish_restore(Box::new(import))).await?;
         tracing::info!(index = position.last.index, sources = ?located.sources(), "fetched new tables");
         Ok(StagedTables { end_index: position.last.index + 1 })
     }
 
-    /// Builds the staged store from the local log or a local snapshot. Returns `None` if neither is usable.
+    /// Builds the replacement tables from the local log or a local snapshot. Returns `None` if neither is usable.
     async fn stage_from_local_disk(&self) -> Result<Option<StagedTables>, StateFault> {
         let RepairDependencies { integrity, compute, .. } = self.dependencies;
         if self.log_begin == 0 {
@@ -313,8 +319,8 @@ impl Drop for Repair<'_> {
     }
 }
 
-/// Asks the peers to prepare an export of a state that this node can trust. The error explains the obstacle and its
-/// remedy.
+/// Chooses a peer to supply replacement tables, and asks it to export its state. On a governed ledger, the state must
+/// also be co-signed. On failure, returns a message with the cause and its remedy.
 pub(super) async fn locate_source_state(
     fetcher: &Fetcher,
     survey: &Survey,
@@ -323,8 +329,8 @@ pub(super) async fn locate_source_state(
 ) -> Result<LocatedState, String> {
     let is_governed = (fetcher.is_ledger_governed() || survey.reports().any(|(_, report)| report.has_governors))
         && !is_injected(InjectedBug::RepairFromOneMember);
-    // Only the leader can make all members export the same state. Without governors, a follower is preferred for its
-    // spare capacity.
+    // On a governed ledger, prefer the leader, because only it can make all members export the same state for
+    // co-signing. Otherwise prefer a follower, which has spare capacity.
     let mut sources: Vec<_> = survey.sources(log_begin).collect();
     sources.sort_by_key(|(_, report)| report.is_leader != is_governed);
     let attempt = if is_governed { 0 } else { progress.failed_attempts() };

@@ -18,10 +18,11 @@ use crate::state_transfer::{COSIGNERS_MIN, FetchProgress, StateTransfer};
 
 const NO_SPARE_VOTER_MESSAGE: &str = "The cluster has no quorum without this node. Restart the node to repair it, which pauses the cluster. If it \
      finds no healthy copy, restore a backup (docs/runbooks/backup-and-restore.md)";
-/// The minimum pause between scheduling rounds. The actual pause is random, up to twice this value, so that nodes that
-/// compete for the lease do not keep colliding.
+/// The minimum pause between attempts to schedule a repair. The actual pause is random, up to twice this value, so that
+/// nodes that compete for the repair lease do not keep colliding.
 const ROUND_PAUSE_MS: u64 = 300;
-/// The pause after an abandoned repair. It doubles each time, up to about 40 minutes.
+/// The initial back-off after an abandoned repair. It doubles with each further abandoned repair, up to about 40
+/// minutes.
 const BACKOFF: Duration = Duration::from_secs(5);
 const BACKOFF_DOUBLINGS_MAX: u32 = 9;
 
@@ -43,7 +44,8 @@ pub(crate) struct SchedulerDependencies {
     pub(crate) entropy: Arc<dyn Entropy>,
 }
 
-/// Returns when the replica has to stop for a planned repair.
+/// Waits until the tables are corrupt and the cluster can spare this node, then signals the replica to stop for a
+/// repair.
 pub(crate) async fn schedule_repairs(dependencies: SchedulerDependencies) {
     let SchedulerDependencies { integrity, sequencer, peers, entropy, .. } = &dependencies;
     let doublings = integrity.state().abandoned_repairs.checked_sub(1).map(|count| count.min(BACKOFF_DOUBLINGS_MAX));
@@ -53,7 +55,7 @@ pub(crate) async fn schedule_repairs(dependencies: SchedulerDependencies) {
             integrity.state().repair_activity = None;
             integrity.0.corruption_found.notified().await;
         }
-        // a peer keeps up if it has this entry after the pause
+        // Note the commit index. A peer counts as up to date if it has applied that entry by the end of the pause.
         let committed = sequencer.status().committed.map(|id| id.index);
         sleep(Duration::from_millis(ROUND_PAUSE_MS + next_u64(&**entropy) % ROUND_PAUSE_MS)).await;
         let round = SchedulingRound { dependencies: &dependencies, committed };
@@ -79,7 +81,7 @@ pub(crate) async fn schedule_repairs(dependencies: SchedulerDependencies) {
 /// The voters that keep the cluster available during a repair.
 struct RemainingQuorum {
     healthy_voters: Vec<NodeId>,
-    /// The number of all voters.
+    /// The total number of voters, including unhealthy voters.
     voter_count: usize,
 }
 
@@ -89,8 +91,8 @@ struct SchedulingRound<'a> {
 }
 
 impl SchedulingRound<'_> {
-    /// Checks the preconditions for a repair, acquires the lease and hands over leadership. The error says why the node
-    /// cannot stop yet.
+    /// Checks the preconditions for a repair, acquires the repair lease and transfers leadership. The error says why
+    /// the node cannot stop yet.
     async fn prepare(&self, survey: &Survey) -> Result<RemainingQuorum, String> {
         let SchedulerDependencies { integrity, sequencer, peers, .. } = self.dependencies;
         let local_id = sequencer.id();
@@ -122,13 +124,14 @@ impl SchedulingRound<'_> {
     }
 
     async fn require_source(&self, survey: &Survey) -> Result<(), String> {
-        // a log that was never purged can be replayed
+        // If the log was never purged, the tables can be rebuilt by replaying it, so no peer is needed.
         let Some(purged) = self.dependencies.sequencer.status().purged else { return Ok(()) };
         let needed = if self.dependencies.state.governed_settings().is_some() { COSIGNERS_MIN } else { 1 };
         match survey.sources(purged + 1).count() {
             sources if sources >= needed || is_injected(InjectedBug::RepairWithoutSource) => Ok(()),
             0 => Err(NO_SOURCE_MESSAGE.to_owned()),
-            // succeeds with the right --accept-state, and otherwise names the hash to check
+            // Too few peers are available to co-sign the state that the repair would download, so the operator must
+            // approve its hash with `--accept-state`. Until then, the error reports the hash to check.
             _ => locate_source_state(
                 self.dependencies.state_transfer.fetcher(),
                 survey,
@@ -140,7 +143,7 @@ impl SchedulingRound<'_> {
         }
     }
 
-    /// Requires a majority of the voters, without this node, to keep up with the leader and to meet a condition.
+    /// Checks that a majority of the voters, not counting this node, are up to date and satisfy `condition`.
     fn require_quorum(
         &self,
         survey: &Survey,

@@ -1,4 +1,5 @@
-//! Reads everything that a node stores at a limited rate, so that corruption is found while the peers still have good copies.
+//! The scrubber, which reads all of a node's stored data at a limited rate to find corruption while the peers still
+//! have intact copies.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,14 +26,15 @@ const CURSOR_SAVE_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) struct ScrubProgress {
     pub(super) scrubbed_bytes: u64,
     pub(super) total_bytes: u64,
-    /// Why the last pass could not be completed.
+    /// The error that kept the last scrub from completing, if any.
     pub(super) error: Option<String>,
-    /// Whether a full scrub pass was requested. It replaces a running pass, which may already be past the corrupt item.
+    /// Whether a full scrub was requested. The request cancels any running scrub, which may already be past the corrupt
+    /// item.
     is_requested: bool,
 }
 
 impl Integrity {
-    /// Starts a complete scrub pass, and returns its number.
+    /// Requests a full scrub of the stored data, and returns the sequence number that this scrub will have.
     pub fn request_scrub(&self) -> u64 {
         let mut state = self.state();
         state.scrub = ScrubProgress { is_requested: true, ..ScrubProgress::default() };
@@ -97,7 +99,8 @@ impl Scrubber {
             }
             for kind in [DataKind::Log, DataKind::Tables] {
                 let is_clean = cursor.is_none() && state.report_counts.get(&kind) == reports_before.get(&kind);
-                // a purge, a compaction or a snapshot from the leader can remove a corrupt file
+                // Clear the recorded corruption after a clean full scrub, because a log purge, a compaction or a
+                // snapshot from the leader may have removed the corrupt file.
                 if is_clean
                     && !self.integrity.is_repairing()
                     && state.record.unresolved_finding_mut(kind).and_then(Option::take).is_some()
@@ -168,7 +171,7 @@ mod tests {
 
     #[test]
     fn the_pause_grows_with_the_scrub_duration_and_respects_the_interval() {
-        // the duration of the scrub pass, the interval, and the expected pause, in seconds
+        // Each row lists the scrub duration, the scrub interval and the expected pause, in seconds.
         for row in [[0, 86_400, 30], [60, 86_400, 1_200], [7_200, 86_400, 79_200], [90_000, 86_400, 0], [1, 5, 4]] {
             let [pass_duration, interval, pause] = row.map(Duration::from_secs);
             assert_eq!(pause_after(pass_duration, interval), pause, "{row:?}");

@@ -1,6 +1,7 @@
 //! Checks the small files that a node reads only at startup, so that an operator can restore them before the next restart.
 //!
-//! The running node does not need these files. A finding therefore starts no repair and no leadership transfer, and is not stored.
+//! A running node does not need its startup files, so a faulty file triggers neither a repair nor a leadership
+//! transfer, and the fault is not persisted.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
@@ -13,10 +14,11 @@ use storage::SegmentLog;
 
 use super::Integrity;
 
-/// How often faulty files are checked again. The next scrub pass may be a day away.
+/// The interval at which faulty startup files are checked again, so that a restored file is noticed without waiting for
+/// the next scrub.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The startup files outside the directory of the tables.
+/// The files that a node reads only at startup, apart from the files in the tables' directory.
 #[derive(Debug, Clone)]
 pub(crate) struct StartupFiles {
     pub(crate) log: Weak<SegmentLog>,
@@ -40,7 +42,8 @@ impl StartupFiles {
 }
 
 impl Integrity {
-    /// Includes these files in every scrub pass, and spawns the task that withdraws a finding once its file is restored.
+    /// Includes the startup files in every scrub, and spawns a task that clears the warning about a faulty file once
+    /// the file is restored.
     pub(crate) fn watch_startup_files(&self, files: StartupFiles, compute: Arc<dyn Compute>) {
         self.state().startup_files = Some(files);
         let integrity = self.clone();

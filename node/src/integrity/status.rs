@@ -14,7 +14,7 @@ impl Integrity {
         record.tables_finding.is_some() || record.log_finding.is_some()
     }
 
-    /// The findings, and the progress of scrubbing.
+    /// Returns the detected corruption, the repair history and the scrub progress.
     pub fn status(&self) -> wire::IntegrityStatus {
         let state = self.state();
         let (record, scrub) = (&state.record, &state.scrub);
@@ -46,7 +46,7 @@ impl Integrity {
         ))
     }
 
-    /// What the repair is doing, or what it waits for.
+    /// Returns a message that describes the current step of an unfinished repair, or the condition that blocks it.
     pub fn repair_activity(&self) -> Option<String> {
         let state = self.state();
         state.record.tables_finding.as_ref()?;
@@ -65,7 +65,7 @@ impl Integrity {
         Some(format!("the last scrub pass could not be completed: {}", self.state().scrub.error.as_ref()?))
     }
 
-    /// The warning that remains after corruption is resolved.
+    /// Returns a warning that the disk is suspect if the node has recovered from corruption.
     pub fn suspect_disk_warning(&self) -> Option<String> {
         let DiskHistory { incidents, last_finding, repairs, .. } = self.state().record.history.clone();
         (incidents > 0 && !self.has_findings()).then(|| {
@@ -77,7 +77,8 @@ impl Integrity {
         })
     }
 
-    /// Clears the warning about resolved corruption, and the count of repairs. Unresolved findings remain.
+    /// Clears the warning about resolved corruption, and resets the repair count. Unresolved corruption is still
+    /// reported.
     pub(crate) async fn clear_warning(&self, compute: &dyn Compute) -> Result<(), StorageFault> {
         self.state().record.history = DiskHistory::default();
         self.offload(compute, Self::save).await

@@ -1,5 +1,5 @@
-//! The requests that a node with corrupt tables sends to its peers, using [`Method::Status`]. Older releases treat them
-//! as ordinary probes, and so count as absent.
+//! The requests with which a node with corrupt tables queries its peers and acquires the repair lease. They use
+//! [`Method::Status`]. A peer on an older release treats them as ordinary probes, and is considered unavailable.
 //!
 //! Each node grants the repair lease to one node at a time. A planned repair needs it from a majority of the voters, not counting
 //! the node itself, so two planned repairs do not overlap. The lease protects availability only: no commit depends on it.
@@ -44,8 +44,8 @@ pub(super) struct PeerReport {
     /// Whether the peer is in contact with a leader or, if it is the leader, with a quorum.
     pub(super) has_leader: bool,
     pub(super) is_leader: bool,
-    /// Whether the peer can supply tables: it is a voter, its tables have no known corruption, and its ledger is not
-    /// disputed.
+    /// Whether the peer can supply its tables for a repair, which requires a voter with no known table corruption and
+    /// no dispute with other nodes about its ledger.
     pub(super) can_supply_tables: bool,
     /// Whether the peer has unresolved corruption. A leader of release 0.3.0 uses this field to choose its successor.
     has_findings: bool,
@@ -64,7 +64,8 @@ impl PeerReport {
         match (peers.incarnation().zip(self.incarnation), self.keys.get(&peers.id())) {
             (Some((local, other)), _) => local == other,
             (None, Some(key)) => *key == peers.key(),
-            // this node joined, but failed before it had registered its key
+            // This node may have failed after joining but before registering its key, so check its membership and the
+            // reporting peer's key instead.
             (None, None) => {
                 self.addresses.iter().any(|(member, _)| *member == peers.id())
                     && peers.applied().keys.get(&reporter).is_some_and(|key| self.keys.get(&reporter) == Some(key))
@@ -73,7 +74,7 @@ impl PeerReport {
     }
 }
 
-/// The reports of the peers that share this node's history.
+/// The status reports collected for a repair from the peers that belong to this node's cluster.
 #[derive(Debug, Default)]
 pub(super) struct Survey(pub(super) BTreeMap<NodeId, (Address, PeerReport)>);
 
@@ -121,7 +122,8 @@ impl Survey {
 }
 
 impl Integrity {
-    /// Applies a request to the lease, and returns its holder.
+    /// Acquires, renews or releases the repair lease as requested, and returns the node that holds the lease
+    /// afterwards.
     pub(super) fn update_lease(&self, request: SurveyRequest) -> Option<NodeId> {
         let lease = &mut self.state().repair_lease;
         lease.take_if(|(_, expiry)| Instant::now() >= *expiry || is_injected(InjectedBug::RepairsOverlap));
@@ -135,7 +137,8 @@ impl Integrity {
     }
 }
 
-/// Responds to a survey. `ledger_bytes` measures the ledger on disk, and is awaited only to retain log entries.
+/// Responds with a [`PeerReport`] to a peer that needs a repair. `ledger_bytes` measures the ledger's size on disk, and
+/// is awaited only if this node must retain log entries for that peer.
 pub(crate) async fn respond_to_survey(
     integrity: &Integrity,
     sequencer: &Sequencer,

@@ -1,9 +1,9 @@
 //! Decides whether a leader steps down. The decision is a pure function of the leader's observations, and does not
 //! depend on the cause of a stall.
 //!
-//! A leader is *stalled* if work has waited too long anywhere in the cluster. That alone does not show that another
-//! node would do better, so all voters then run a [trial](super::trial). The leader hands over only to a voter that
-//! passed the trial.
+//! A leader is *stalled* if work has waited too long anywhere in the cluster. A stall does not show that another node
+//! would do better, so all voters then run a [replication trial](super::trial), in which they send each other test
+//! data. Leadership is transferred only to a voter that passes the trial.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,35 +15,39 @@ use sequencer::NodeId;
 
 use crate::network::{shared_link_transfer_time, slowest_link_transfer_time};
 
-/// A successor must be this many times as fast as the leader. A commit may wait for two syncs where a trial waits for one.
+/// The factor by which a voter must replicate test data faster than the stalled leader commits, in order to replace it.
+/// The margin is needed because a real commit takes two disk syncs, while the test takes only one.
 const SUCCESSOR_SPEED_UP_MIN: u32 = 4;
-/// The maximum payload of a replication trial, which equals the size of a full message of log entries.
+/// The maximum size of the test data that voters exchange to measure replication speed, in bytes. It equals the size of
+/// a full message of log entries.
 pub(super) const TRIAL_BYTES_MAX: u32 = 1 << 20;
 /// The multiplier for the stall timeout on congested links, where even a small message waits in deep queues.
 const CONGESTED_TIMEOUT_FACTOR: u32 = 3;
-/// The multiplier for the stall timeout if only a minority of voters is delayed and the trial shows no fault.
+/// The multiplier for the stall timeout when only a minority of voters is delayed and the leader can still replicate
+/// test data to a majority.
 const MINORITY_TIMEOUT_FACTOR: u32 = 4;
-/// How many times the stall timeout doubles for each voter that has stepped down without a visible fault, because all
-/// nodes probably share that fault.
+/// The number of times that the stall timeout doubles for each former leader that stepped down but can replicate test
+/// data normally. A stall that recurs under a new leader probably affects all nodes, so another leader change would not
+/// help.
 const SHARED_FAULT_DOUBLINGS: u32 = 6;
 
-/// The age and size of work that has not completed.
+/// The age and size of a backlog of undelivered bundles or uncommitted log entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(super) struct PendingWork {
-    /// The age of the oldest item.
+    /// How long the oldest pending bundle or log entry has waited.
     pub(super) time: Duration,
-    /// The bytes that must be transferred before the oldest item completes.
+    /// The number of bytes that must be transferred to complete the oldest pending bundle or log entry.
     pub(super) bytes: u32,
 }
 
-/// What the leader knows of another voter.
+/// The leader's view of another voter's connectivity and replication progress.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct FollowerObservation {
     /// The bundles that the voter could not deliver to the leader.
     pub(super) undelivered: PendingWork,
     /// For how long the voter has failed to connect to the leader.
     pub(super) disconnected_for: Duration,
-    /// The last entry that the voter has stored.
+    /// The index of the last log entry that the voter has stored.
     pub(super) replicated: Option<u64>,
     /// Whether the voter needs a snapshot. Such a voter is missing committed entries, and cannot win an election.
     pub(super) needs_snapshot: bool,
@@ -58,10 +62,10 @@ pub(super) struct TrialPlan {
     pub(super) time_limit: Duration,
 }
 
-/// One voter's result in a trial.
+/// One voter's result in a replication trial, which tests whether the voter can store data on its peers in time.
 #[derive(Debug, Clone, Default, BorshSerialize, BorshDeserialize)]
 pub(super) struct TrialResult {
-    /// The voters, including this voter, that stored its trial data in time.
+    /// The voters that acknowledged this voter's test data within the time limit, including the voter itself.
     pub(super) stored_by: BTreeSet<NodeId>,
     /// Whether the voter has stepped down as leader, and has not recovered since.
     pub(super) is_demoted: bool,
@@ -69,13 +73,13 @@ pub(super) struct TrialResult {
     pub(super) is_corrupt: bool,
 }
 
-/// The results of the voters that responded.
+/// The result of each responding voter in a replication trial, in which the voters send each other test data.
 #[derive(Debug, Clone, Default)]
 pub(super) struct TrialResults(pub(super) BTreeMap<NodeId, TrialResult>);
 
 impl TrialResults {
-    /// The number of voters that a node could serve as the leader, including itself. Data has to move in both directions. A
-    /// voter without a result is judged by one direction only.
+    /// Returns the number of voters, including `node` itself, with which `node` exchanged test data in both directions.
+    /// For a voter that reported no result, only the direction from `node` is checked.
     pub(super) fn reachable_voter_count(&self, node: NodeId) -> usize {
         let reaches_node = |peer: &&NodeId| self.0.get(peer).is_none_or(|it| it.stored_by.contains(&node));
         let result = self.0.get(&node).filter(|it| it.stored_by.contains(&node));
@@ -83,23 +87,24 @@ impl TrialResults {
     }
 }
 
-/// What a leader has observed in its current term.
+/// The delays and follower states that a leader has observed in its current term.
 #[derive(Debug, Clone, Default)]
 pub(super) struct LeaderObservations {
     pub(super) leader: NodeId,
     pub(super) voter_count: usize,
     pub(super) preferred_leaders: Vec<NodeId>,
-    /// How long work may wait before the leader counts as stalled.
+    /// How long a bundle or log entry may stay pending before the leader is considered stalled.
     pub(super) stall_timeout: Duration,
-    /// The longest wait at the leader itself.
+    /// The age and size of the oldest pending work on the leader itself.
     pub(super) leader_wait: PendingWork,
-    /// Whether work waits for links that are moving data at a useful rate.
+    /// Whether the network is congested: work is waiting, but the links are still transferring data at a useful rate.
     pub(super) is_congested: bool,
     /// The time since the last commit.
     pub(super) since_last_commit: Duration,
-    /// The other voters that respond.
+    /// The observed state of each other voter that responds to the leader.
     pub(super) followers: BTreeMap<NodeId, FollowerObservation>,
-    /// The results of the replication trial that has just finished, if any.
+    /// The results of the replication trial (an exchange of test data between the voters) that has just finished, if
+    /// any.
     pub(super) trial: Option<TrialResults>,
 }
 
@@ -116,7 +121,8 @@ pub(super) fn decide(observed: &LeaderObservations) -> LeaderAction {
     }
     let (quorum_wait, longest) = (observed.quorum_wait(), observed.longest_wait());
     let Some(trial) = &observed.trial else {
-        // A transfer that is making progress gets time to complete. A trial would compete with it for bandwidth.
+        // On congested links, extend the timeout so that the data in flight can arrive. Testing the voters' replication
+        // speed now would take bandwidth from that data.
         let stall_timeout = if observed.is_congested {
             (observed.stall_timeout * CONGESTED_TIMEOUT_FACTOR).max(shared_link_transfer_time(longest.bytes))
         } else {
@@ -149,7 +155,8 @@ pub(super) fn decide(observed: &LeaderObservations) -> LeaderAction {
         return LeaderAction::KeepLeading;
     };
     let is_due = if passed(observed.leader) && !is_unchecked {
-        // A follower with a visible fault of its own is no reason for the leader to step down.
+        // Ignore delays at followers that reach fewer voters than the leader does, because those followers are
+        // themselves at fault.
         let is_healthy =
             |node: NodeId| trial.reachable_voter_count(node) >= trial.reachable_voter_count(observed.leader);
         let waits = observed.followers.iter().filter(|(node, _)| is_healthy(**node)).map(|(_, it)| it.undelivered.time);
@@ -159,11 +166,12 @@ pub(super) fn decide(observed: &LeaderObservations) -> LeaderAction {
             demoted.fold(observed.stall_timeout, |time, _| time.saturating_mul(1 << SHARED_FAULT_DOUBLINGS));
         quorum_wait.max(minority / MINORITY_TIMEOUT_FACTOR) >= stall_timeout
     } else if result.is_demoted && !observed.leader_wait.time.is_zero() && !is_unchecked {
-        // The leader may have failed only because of its backlog, as its predecessor did.
+        // Wait longer before handing over to a voter that has already failed as leader. The current leader may have
+        // been slow to replicate the test data only because of its own backlog.
         longest.time >= observed.stall_timeout * SUCCESSOR_SPEED_UP_MIN
     } else {
-        // Half the timeout suffices, because a slow leader's delay fluctuates. A stall that affected all nodes has
-        // ended by now.
+        // Hand over if the delay is still at least half the stall timeout, because a slow leader's delay fluctuates. A
+        // temporary stall of all nodes would have ended by now.
         longest.time >= observed.stall_timeout / 2
     };
     if is_due { LeaderAction::HandOver(successor) } else { LeaderAction::KeepLeading }
@@ -177,7 +185,7 @@ impl LeaderObservations {
         ready < self.followers.len() && (ready + 1) * 2 <= self.voter_count
     }
 
-    /// Returns the longest delay that affects the leader itself, or enough followers to leave it without a majority.
+    /// Returns the longest delay within the fastest majority of voters that includes the leader.
     fn quorum_wait(&self) -> Duration {
         let mut waits: Vec<_> =
             self.followers.values().map(|it| it.undelivered.time.max(it.disconnected_for)).collect();
@@ -191,13 +199,13 @@ impl LeaderObservations {
     }
 }
 
-/// Chooses the payload size and time limit of a trial. `standstill` is the time since the last commit, or zero while
-/// data is being transferred.
+/// Chooses the payload size and time limit of a replication trial. `standstill` is the time since the last commit, or
+/// zero while data is being transferred.
 fn plan_trial(wait: PendingWork, standstill: Duration, stall_timeout: Duration) -> TrialPlan {
     let bytes = wait.bytes.min(TRIAL_BYTES_MAX);
     let share = wait.time * bytes.max(1) / wait.bytes.max(1);
-    // a leader that transfers nothing sets no rate to beat, so the limit grows sooner to the time that a slow link
-    // needs
+    // If the leader has transferred nothing, there is no throughput for a successor to beat. Allow a longer time limit
+    // in that case, up to about the transfer time on the slowest supported link.
     let transfer = (share.min(standstill) / 2).min(slowest_link_transfer_time(bytes) * 5 / 4);
     TrialPlan {
         bytes,
@@ -216,9 +224,11 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// Builds the observations of leader 1, with a stall timeout of 2 s. Both strings have one word per voter. A wait
-    /// is in seconds, and `~` marks a follower that has no work but cannot connect. A trial result lists the voters
-    /// that stored the data, and `!` marks a demoted voter. `-` means no response.
+    /// Parses a test row into the observations of leader 1, with a stall timeout of 2 s. Both strings have one word per
+    /// voter, where `-` means that the voter did not respond.
+    ///
+    /// In `waits`, a word is a delay in seconds, and `~` marks an idle follower that cannot connect. In `trial`, a word
+    /// lists the voters that stored the test data, and `!` marks a demoted voter.
     fn parse_observations(waits: &str, trial: &str) -> LeaderObservations {
         let words =
             |text: &str| (1..).zip(text.split(' ').map(str::to_owned)).filter(|(_, it)| it != "-").collect::<Vec<_>>();

@@ -1,7 +1,7 @@
 //! Prevents a node that has stepped down from leading again while its fault lasts.
 //!
-//! A demoted node declines leadership offers, and campaigns only as a last resort. It recovers by passing the
-//! replication trial that it failed. A trial does not detect every fault, so the delay before that attempt grows with
+//! A demoted node declines leadership offers, and campaigns only as a last resort. The demotion ends once the node can
+//! replicate test data to a majority in time. That test does not detect every fault, so the delay before it grows with
 //! each demotion.
 
 use std::time::Duration;
@@ -13,16 +13,17 @@ use tokio::time::{Instant, sleep};
 use super::decision::TrialPlan;
 use super::{Leadership, trial};
 
-/// The time before the first attempt to recover. It is four times as long after each further demotion, up to the maximum.
+/// The delay before a demoted node first checks whether it has recovered. The delay quadruples with each further
+/// demotion, up to [`RECOVERY_DELAY_MAX`].
 const RECOVERY_DELAY_INITIAL: Duration = Duration::from_secs(5);
 const RECOVERY_DELAY_MAX: Duration = Duration::from_secs(1_280);
-/// The interval between recovery attempts after the first.
+/// The interval at which a demoted node repeats a failed recovery check.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// The recovery delay is reset after this long without a demotion.
+/// The time without a demotion after which the recovery delay is reset.
 const BACKOFF_RESET_PERIOD: Duration = Duration::from_secs(600);
 
-/// This node's demotion state. While the node is demoted, it holds the replication trial that the node must pass to
-/// recover.
+/// Tracks whether this node is demoted, meaning that it avoids leading after it failed as the leader. While demoted, it
+/// stores the size and time limit of the replication test that the node must pass to recover.
 #[derive(Debug, Default)]
 pub(crate) struct Demotion(watch::Sender<Option<TrialPlan>>);
 
@@ -46,7 +47,8 @@ impl Demotion {
         })
     }
 
-    /// Ends each demotion once the node has recovered. Never returns.
+    /// Checks periodically whether this node has recovered after failing as the leader, and then allows it to lead
+    /// again. Never returns.
     pub(super) async fn recover(&self, leadership: &Leadership) {
         let (mut plans, mut wait, mut recovered_at) = (self.0.subscribe(), RECOVERY_DELAY_INITIAL, Instant::now());
         while plans.wait_for(Option::is_some).await.is_ok() {
@@ -66,7 +68,8 @@ impl Demotion {
         let plan = (*self.0.borrow())?;
         let results = trial::run(leadership, plan).await;
         let status = leadership.sequencer.status();
-        // A successor that has committed nothing may share the fault.
+        // Stay demoted until the current leader has committed an entry in its term. Until then, that leader may have
+        // the same fault as this node.
         let has_leader = leadership.sequencer.has_active_leader() && status.committed?.term == status.term;
         Some(has_leader && results.reachable_voter_count(status.id) * 2 > status.members.voters.len())
     }

@@ -1,4 +1,4 @@
-//! Records which voters have failed to take over, whichever node was the leader.
+//! Records failed leadership transfers by target voter, regardless of which leader started them.
 
 use std::collections::BTreeMap;
 use std::sync::MutexGuard;
@@ -11,15 +11,16 @@ use tokio::time::{Instant, timeout};
 
 use super::{Leadership, transfer_timeout};
 
-/// A back-off doubles with each consecutive failure, this many times at most.
+/// The maximum number of times that a voter's back-off doubles after consecutive failed leadership transfers.
 const BACKOFF_DOUBLINGS_MAX: u32 = 5;
 
-/// For each voter, the number of consecutive failures and the time of the last one.
+/// For each voter, the number of consecutive failed leadership transfers to it, and the time of the last failure.
 #[derive(Debug, Default)]
 pub(crate) struct TransferHistory(Mutex<BTreeMap<NodeId, (u32, Instant)>>);
 
 impl TransferHistory {
-    /// Whether a node has failed too recently. `initial` is the back-off after its first failure.
+    /// Whether `node` is still in its back-off period after a failed leadership transfer. `initial` is the back-off
+    /// after the first failure.
     pub(super) fn is_backing_off(&self, node: NodeId, initial: Duration) -> bool {
         let is_recent =
             |(count, at): &(u32, Instant)| at.elapsed() < initial * (1 << BACKOFF_DOUBLINGS_MAX.min(count - 1));
@@ -32,7 +33,7 @@ impl TransferHistory {
             (leadership.sequencer.watch_transfers(), leadership.sequencer.watch_leadership());
         while targets.changed().await.is_ok() {
             let Some(node) = *targets.borrow_and_update() else { continue };
-            // the transfer counts as failed until it has succeeded, so that a new leader does not repeat it at once
+            // Record the transfer as failed until it succeeds, so that a new leader does not immediately repeat it.
             let previous_failures = self.failures().get(&node).map_or(0, |(count, _)| *count);
             self.failures().insert(node, (previous_failures.saturating_add(1), Instant::now()));
             if timeout(transfer_timeout(leadership), leader_changes.wait_for(|now| now.leader == Some(node)))

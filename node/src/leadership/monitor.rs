@@ -1,6 +1,8 @@
-//! Observes a leader's progress, and carries out the [decision](super::decision).
+//! Monitors the leader's progress, and makes the leader step down when the [decision rules](super::decision) require
+//! it.
 //!
-//! Waits are counted in samples, so that a pause of this process is not mistaken for a stall.
+//! Delays are measured by counting samples instead of reading a clock, so that a pause of this process is not mistaken
+//! for a stall.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -20,9 +22,10 @@ use super::{Leadership, stall_timeout};
 use crate::network::shared_link_transfer_time;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
-/// The maximum number of retained samples with uncommitted entries, which covers several minutes.
+/// The maximum number of log samples retained while entries wait to commit. The limit covers several minutes of
+/// sampling.
 const SAMPLES_MAX: usize = 1_024;
-/// A leader that is deposed again within this time is demoted.
+/// A node that is deposed as leader twice within this interval is demoted, so that it avoids leading for a while.
 const DEPOSED_INTERVAL_MIN: Duration = Duration::from_secs(60);
 
 type WaitReports = watch::Sender<BTreeMap<NodeId, WaitReport>>;
@@ -34,7 +37,7 @@ pub(super) async fn run(leadership: &Leadership) {
     while let Ok(began) = leader_changes.wait_for(|now| now.role == RaftRole::Leader).await.map(|now| *now) {
         let (reports, observations) = (WaitReports::default(), watch::Sender::default());
         let transfers = leadership.sequencer.watch_transfers();
-        // everything that is dropped here belongs to the term that has ended
+        // Cancelling these branches is safe, because their state applies only to the term that has ended.
         tokio::select! {
             biased;
             _ = leader_changes.wait_for(|now| *now != began) => {}
@@ -42,7 +45,8 @@ pub(super) async fn run(leadership: &Leadership) {
             () = sample(leadership, &reports, &observations) => {}
             () = supervise(leadership, began.term, &observations) => {}
         }
-        // a node that repeatedly loses and regains leadership would prevent a stable term
+        // Demote a node that is deposed twice in quick succession, because it would keep the cluster from having a
+        // stable leader.
         let was_deposed = transfers.has_changed().is_ok_and(|has_handed_over| !has_handed_over);
         if was_deposed && deposed_at.replace(Instant::now()).is_some_and(|at| at.elapsed() < DEPOSED_INTERVAL_MIN) {
             leadership
@@ -53,13 +57,14 @@ pub(super) async fn run(leadership: &Leadership) {
     }
 }
 
-/// Runs a replication trial whenever the leader stalls, and steps down if another voter would do better. Never returns.
+/// Tests the voters' replication speed whenever the leader stalls, and steps down if another voter would lead better.
+/// Never returns.
 async fn supervise(leadership: &Leadership, term: u64, observations: &watch::Sender<LeaderObservations>) {
     let mut samples = observations.subscribe();
     while samples.changed().await.is_ok() {
         let LeaderAction::RunTrial(plan) = decide(&samples.borrow()) else { continue };
         let trial = Some(trial::run(leadership, plan).await);
-        // a stall that all nodes shared may have ended during the trial
+        // Wait for fresh samples, because a cluster-wide stall may have ended while the voters exchanged test data.
         sleep(SAMPLE_INTERVAL * 2).await;
         let observed = LeaderObservations { trial, ..samples.borrow().clone() };
         tracing::debug!(?plan, ?observed, "the voters have run a trial");
@@ -67,7 +72,8 @@ async fn supervise(leadership: &Leadership, term: u64, observations: &watch::Sen
             step_down(leadership, term, successor, plan, observed.longest_wait()).await;
             break;
         }
-        // the pause is short after a trial without data, which hardly competes with replication
+        // Pause before testing the voters again. The pause is shorter for a small test payload, which takes little
+        // bandwidth from real replication.
         sleep(plan.time_limit.min(shared_link_transfer_time(plan.bytes))).await;
     }
     std::future::pending().await
@@ -115,7 +121,7 @@ async fn sample(leadership: &Leadership, reports: &WaitReports, observations: &w
         sleep(SAMPLE_INTERVAL).await;
         let status = leadership.sequencer.status();
         let leader_wait = log.sample(&status, leadership.sequencer.backlog());
-        // this leader is not responsible for the time before its term
+        // Cap reported delays at the age of the term, because this leader is not responsible for earlier delays.
         let clamp_to_term = |ms: u32| Duration::from_millis(ms.into()).min(log.now);
         let undelivered = |report: &WaitReport| PendingWork {
             time: clamp_to_term(report.undelivered_ms),
@@ -142,7 +148,8 @@ async fn sample(leadership: &Leadership, reports: &WaitReports, observations: &w
             )
         };
         let report = WaitReport::measure(leadership, status.id);
-        // a leader that commits promptly is busy, but not congested
+        // The leader's own traffic indicates congestion only if work is also waiting. Otherwise the leader is merely
+        // busy.
         let is_congested =
             (report.is_sending && !leader_wait.time.is_zero()) || reports.borrow().values().any(|it| it.is_sending);
         observations.send_replace(LeaderObservations {
@@ -159,7 +166,7 @@ async fn sample(leadership: &Leadership, reports: &WaitReports, observations: &w
     }
 }
 
-/// The progress of a follower towards the committed entries.
+/// A lagging follower's progress in catching up with the commit index.
 #[derive(Debug, Default)]
 struct CatchUpProgress {
     replicated: Option<u64>,
@@ -167,7 +174,8 @@ struct CatchUpProgress {
 }
 
 impl CatchUpProgress {
-    /// Returns when the follower last made progress, unless it has caught up.
+    /// Records the follower's replication state. Returns the time of its last progress in catching up, or `None` if it
+    /// is not catching up.
     fn sample(&mut self, log: &LogProgress, replicated: Option<u64>, snapshot: SnapshotProgress) -> Option<Duration> {
         let has_advanced = std::mem::replace(&mut self.replicated, replicated) < replicated;
         if snapshot == SnapshotProgress::Advancing || (has_advanced && replicated < log.committed) {
@@ -186,7 +194,7 @@ struct LogProgress {
     committed: Option<u64>,
     committed_at: Duration,
     confirmed_at: Duration,
-    /// The samples whose last entry is not both committed and synced here, oldest first.
+    /// The log samples whose last entry is still uncommitted or not yet synced to this node's disk, oldest first.
     samples: VecDeque<LogSample>,
 }
 
@@ -198,7 +206,8 @@ struct LogSample {
 }
 
 impl LogProgress {
-    /// Records a sample of the log, and returns the work that has waited longest for a commit or a sync.
+    /// Samples the leader's log, and returns the age and size of the oldest backlog that awaits a commit or a disk
+    /// sync.
     fn sample(&mut self, status: &Status, backlog: Backlog) -> PendingWork {
         self.now += SAMPLE_INTERVAL;
         let (committed, bytes) = (status.committed.map(|id| id.index), saturating::to_u32(backlog.bytes));
@@ -213,7 +222,8 @@ impl LogProgress {
         self.samples.retain(|sample| sample.last_log > committed.min(status.synced));
         let wait = |done: Option<u64>| {
             let oldest = self.samples.iter().find(|sample| sample.last_log > done);
-            // later entries may share a message with the oldest one
+            // Include later entries in the pending size, up to one full message, because they may be sent together with
+            // the oldest entry.
             let wait = |it: &LogSample| PendingWork {
                 time: self.now.saturating_sub(it.at),
                 bytes: it.uncommitted_bytes.max(bytes.min(TRIAL_BYTES_MAX)),

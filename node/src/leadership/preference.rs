@@ -14,19 +14,19 @@ use super::successor::{Fitness, assess_fitness};
 use super::{HandoverReason, Leadership, hand_over, stall_timeout, trial};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Consecutive checks before the first handover to a preferred voter.
+/// The number of consecutive health checks that a preferred voter must pass before the first leadership transfer to it.
 const CONSECUTIVE_CHECKS_MIN: u32 = 5;
 const BACKOFF_DOUBLINGS_MAX: u32 = 6;
-/// The required number of checks is reset after this long without a handover.
+/// The time without a leadership transfer after which the required number of health checks is reset.
 const BACKOFF_RESET_PERIOD: Duration = Duration::from_secs(600);
-/// After this many consecutive slow checks, a voter is probed only once per this many checks, because each probe writes
-/// to its disk.
+/// After this number of consecutive slow responses, a preferred voter is probed only once in every `SLOW_VOTER_CHECKS`
+/// checks, because each probe writes to its disk.
 const SLOW_VOTER_CHECKS: u32 = 20;
-/// The payload of the replication trial for a preferred leader. It is larger than any packet, and takes half a second
-/// on the slowest link.
+/// The size of the test data that a preferred leader must replicate before it takes over, in bytes. It is larger than
+/// any packet, and takes half a second on the slowest supported link.
 const TRIAL_BYTES: u32 = 32_000;
 
-/// Counts each preferred voter's consecutive checks with the same result.
+/// Tracks how many consecutive health checks of each preferred voter had the same result.
 #[derive(Debug, Default)]
 struct Streaks {
     voters: BTreeMap<NodeId, VoterStreaks>,
@@ -65,8 +65,8 @@ pub(super) async fn run(leadership: &Leadership) {
 }
 
 impl Streaks {
-    /// Checks the preferred voters, and returns a reason to hand over if one is ready. `before` is the status one
-    /// interval ago.
+    /// Checks the preferred voters, and returns the reason for a leadership transfer if one of them is ready to lead.
+    /// `before` is the Raft status from one check interval ago.
     async fn check(&mut self, leadership: &Leadership, before: &Status, doublings: u32) -> Option<HandoverReason> {
         let now = leadership.sequencer.status();
         if now.role != RaftRole::Leader || !now.members.committed || now.members.changing {
@@ -91,8 +91,9 @@ impl Streaks {
     }
 }
 
-/// Whether `node` can exchange data with a majority. Accepting an offer does not prove this, because offers are small
-/// and a restart clears a node's demotion. A voter of release 0.4.0 reports no result, and is accepted.
+/// Tests whether `node` can exchange data with a majority. Its acceptance of a leadership offer is not enough, because
+/// the offer is a small message and a restarted node has no record of failing as leader. A voter on release 0.4.0
+/// cannot run the test, and is assumed to pass.
 async fn passes_trial(leadership: &Leadership, node: NodeId) -> bool {
     if is_injected(InjectedBug::FailedLeaderReturns) {
         return true;

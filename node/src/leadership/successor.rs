@@ -1,6 +1,7 @@
 //! Chooses the leader's successor, by offering leadership to the voters.
 //!
-//! A voter syncs its log before it accepts. The response therefore takes about as long as a vote, even in an idle cluster.
+//! A voter syncs its log before it accepts a leadership offer, so its response takes about as long as a vote, even in
+//! an idle cluster.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -19,10 +20,12 @@ use crate::message_prefix::MessagePrefix;
 /// The prefix of a leadership offer. The request holds the leader's list of preferred leaders, which must be empty or
 /// equal to the voter's. The response holds the voter's applied index, or `None` if the voter declines.
 pub(crate) const OFFER_PREFIX: MessagePrefix = MessagePrefix(b"\xfflead?\xff\x01");
-/// The back-off after a voter's first failed transfer. Handovers to a preferred leader use the longer `BACKOFF`.
+/// The back-off after the first failed leadership transfer to a voter. Transfers to a preferred leader use the longer
+/// `BACKOFF`.
 const BACKOFF_URGENT: Duration = Duration::from_secs(5);
 const BACKOFF: Duration = Duration::from_secs(60);
-/// Bounds of the time that a slow voter gets to respond. The upper one leaves time for the transfer during a shutdown.
+/// The minimum timeout for a leadership offer to a slow voter. The maximum, [`SLOW_RESPONSE_MAX`], leaves time for the
+/// transfer during a shutdown.
 const SLOW_RESPONSE_MIN: Duration = Duration::from_secs(1);
 const SLOW_RESPONSE_MAX: Duration = Duration::from_secs(2);
 
@@ -53,7 +56,8 @@ pub(super) async fn choose(leadership: &Leadership, reason: HandoverReason) -> O
             None
         }
         HandoverReason::Corruption | HandoverReason::Removal | HandoverReason::Shutdown => Some(Fitness::Slow),
-        // otherwise the leader could not repair itself while every other voter has a finding
+        // Accept even a voter that declines. Otherwise the leader could not repair itself while all other voters also
+        // have corruption.
         HandoverReason::Repair => Some(Fitness::Declining),
     };
     let mut assessments: FuturesOrdered<_> =
@@ -83,7 +87,7 @@ pub(super) async fn assess_fitness(leadership: &Leadership, node: NodeId, reason
     if leadership.sequencer.is_unresponsive(node) || leadership.transfer_history.is_backing_off(node, backoff) {
         return Fitness::Unavailable;
     }
-    // a little less than a candidate has for collecting its votes
+    // Allow slightly less time than a candidate has to collect its votes in an election.
     let time_limit = leadership.sequencer.options().rtt_max() * 2;
     offer_leadership(leadership, node, reason, time_limit).await.unwrap_or(Fitness::Slow)
 }
@@ -110,8 +114,9 @@ async fn offer_leadership(
         async { call.await.map(|response| OFFER_PREFIX.decode::<Option<u64>>(&response)) }
     };
     let mut response = send_offer(&leadership.preferred_leaders).await;
-    // Equal lists are needed only to stop nodes from transferring leadership back and forth. Release 0.3.0 always
-    // requires them.
+    // Retry a declined offer without the list of preferred leaders, in case the voter's list differs. The lists must
+    // match only for transfers to a preferred leader, which could otherwise loop. Release 0.3.0 always requires a
+    // match.
     if response == Ok(Some(None)) && !matches!(reason, HandoverReason::Preference(_)) {
         response = send_offer(&[]).await;
     }
@@ -136,7 +141,8 @@ pub(crate) async fn respond_to_offer(leadership: &Leadership, preferred_leaders:
     let accepts = preferred_leaders.is_some_and(|list| list.is_empty() || list == leadership.preferred_leaders)
         && !(leadership.has_findings)()
         && leadership.heads.difference().is_none() && !leadership.demotion.is_active()
-        // the probes may predate the start of the other nodes, so only a sustained fault counts
+        // Decline only for a sustained connectivity fault, because the last probes may have run before the other nodes
+        // started.
         && (leadership.connectivity.faults().leader.is_none() || leadership.connectivity.reaches_majority(&leadership.sequencer.status().members));
     if accepts {
         leadership.sequencer.sync_committed_position().await;

@@ -1,8 +1,9 @@
-//! The messages with which a leader learns about delayed work at the voters, and finds out which voters could commit
-//! it.
+//! The requests that a leader uses to collect the voters' delays, and to test which voters could commit entries in its
+//! place.
 //!
-//! In a *trial*, every voter does what a commit needs, without writing an entry. It sends data to each peer on the connection that
-//! carries entries, and the peer syncs its log before it responds. A node of release 0.4.0 only responds, and reports nothing.
+//! In a *replication trial*, every voter rehearses a commit without writing a log entry. The voter sends test data to
+//! each peer on the replication connection, and the peer syncs its log before it responds. A node on release 0.4.0
+//! responds to the data, but reports no result.
 
 use std::time::Duration;
 
@@ -20,16 +21,17 @@ use crate::message_prefix::MessagePrefix;
 
 /// The prefix of a [`ProgressRequest`] and of its response.
 pub(crate) const PROGRESS_PREFIX: MessagePrefix = MessagePrefix(b"\xffprogress\x01");
-/// The prefix of the payload of a replication trial.
+/// The message prefix of the test data that voters exchange to measure replication speed.
 pub(crate) const TRIAL_DATA_PREFIX: MessagePrefix = MessagePrefix(b"\xfftrial\xff\x01");
-/// Added to a trial's data, for the headers and certificates that accompany a bundle.
+/// The padding added to the replication test data, to account for the headers and certificates that accompany a real
+/// bundle.
 const OVERHEAD_BYTES: usize = 512;
 
 #[derive(Debug, Clone, Copy, BorshSerialize, BorshDeserialize)]
 pub(crate) enum ProgressRequest {
     /// Asks for a [`WaitReport`].
     Waits { leader: NodeId },
-    /// Asks for a [`TrialResult`].
+    /// Asks the voter to replicate test data to the other voters, and to respond with its [`ReplicationTrialResult`].
     Trial { bytes: u32, time_limit_ms: u32 },
 }
 
@@ -72,11 +74,11 @@ pub(crate) async fn respond_to_progress_request(leadership: &Leadership, request
     }
 }
 
-/// Runs a trial on all voters at once.
+/// Makes all responsive voters replicate test data to each other concurrently, and collects their results.
 pub(super) async fn run(leadership: &Leadership, plan: TrialPlan) -> TrialResults {
     let (sequencer, time_limit_ms) = (&leadership.sequencer, millis(plan.time_limit));
     let request = PROGRESS_PREFIX.encode(&ProgressRequest::Trial { bytes: plan.bytes, time_limit_ms });
-    // the links of this node may be the slow ones
+    // Allow extra time for collecting the results, because this node's own links may be slow.
     let time_limit = plan.time_limit * 3 + sequencer.options().vote_time();
     let request_result = async |node: NodeId| {
         if node == leadership.sequencer.id() {
@@ -99,7 +101,7 @@ async fn run_local_trial(leadership: &Leadership, plan: TrialPlan) -> TrialResul
             return timeout(plan.time_limit, leadership.sequencer.sync_committed_position()).await.ok().map(|()| node);
         }
         let send = |request| call(leadership, node, request, plan.time_limit);
-        // the empty probe tests the connection that carries heartbeats
+        // Also send an empty request, to test the separate connection that carries heartbeats.
         let (stored, received) = join(send(data.clone()), send(Bytes::new())).await;
         stored.and(received).map(|_| node)
     };

@@ -36,7 +36,7 @@ pub(super) struct NodeMetrics {
     running: Option<RunningMetrics>,
 }
 
-/// The values that need a running replica.
+/// The metric values that are available only while the replica is running.
 #[derive(Debug)]
 struct RunningMetrics {
     replica: Replica,
@@ -370,7 +370,7 @@ impl RunningMetrics {
         )?;
         let in_flight = labelled_series("lane", queued.bundles_in_flight(), count);
         writer.gauges("gateway_bundles_in_flight", "Bundles in flight, by lane", &in_flight)?;
-        // the node itself is included, so that the metric exists before the first probe
+        // Include this node with a round-trip time of zero, so that the metric exists before the first probe.
         let round_trips = self.replica.round_trips().by_member().into_iter().chain([(self.status.id, Duration::ZERO)]);
         let round_trips: Vec<_> = round_trips.map(|(node, rtt)| (vec![("peer", node.to_string())], rtt)).collect();
         writer.seconds_gauges(

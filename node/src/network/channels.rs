@@ -1,7 +1,8 @@
-//! One connection per address, expected node and traffic class, made when first needed and dropped when it fails.
+//! A connection pool with one connection per address, expected node and traffic class. A connection is opened on first
+//! use and dropped when it fails.
 //!
-//! [`Dialler`] resolves names and chooses the address. There is no back-off: a caller without a connection tries at once, and all
-//! callers share one attempt. So a peer that returns is found within one attempt.
+//! [`Dialler`] resolves host names and chooses the IP address. Connections are retried without back-off, and concurrent
+//! callers share one attempt, so a recovered peer is reached by the next attempt.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,20 +25,24 @@ use crate::peers::is_from_other_node;
 /// The timeout for opening a connection. A node in the same region accepts within milliseconds, and an unreachable node
 /// is retried after this time.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// A connection that is silent for interval plus timeout is dropped: about as long as an election takes.
+/// The interval between HTTP/2 pings. An unresponsive connection is dropped after this interval plus
+/// [`KEEP_ALIVE_TIMEOUT`], which is about as long as an election takes.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// The largest call with entries that shares the connection of the heartbeats. It fits into one packet on any path.
+/// The maximum size of a call that carries log entries over the control connection, which heartbeats also use. A call
+/// of this size fits into one packet on any network path.
 const CONTROL_BYTES_MAX: usize = 1_024;
 /// The ping timeout on replication connections, where a ping can wait for seconds behind data on a slow link. Progress
 /// reports normally make pings unnecessary.
 const REPLICATION_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(6);
 const BULK_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Each class has its own TCP connection, so that a heartbeat never waits behind megabytes of data.
+/// A category of traffic between nodes. Each class has its own TCP connection, so that a heartbeat never waits behind
+/// megabytes of data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TrafficClass {
-    /// Heartbeats, votes and other small calls. Their timeouts are fixed, while those of the other classes extend as data moves.
+    /// Heartbeats, votes and other small calls. Unlike in the other traffic classes, transfer progress does not extend
+    /// their timeouts.
     Control,
     /// The stream of log entries, and larger calls that carry entries or bundles.
     Replication,
@@ -46,7 +51,7 @@ pub enum TrafficClass {
 }
 
 impl TrafficClass {
-    /// Every class.
+    /// All traffic classes.
     pub const ALL: [Self; 3] = [Self::Control, Self::Replication, Self::Bulk];
 
     /// Returns the traffic class of a unary call.
@@ -62,11 +67,12 @@ impl TrafficClass {
 }
 
 type OpenConnection = (Channel, Dialler, TransferProgress);
-/// An address, the node whose certificate is expected there, and the class.
+/// The key of a pooled connection: the address, the node id expected in the server's certificate, and the traffic
+/// class.
 type Target = (Address, Option<u64>, TrafficClass);
 type ConnectAttempt = Shared<BoxFuture<'static, Result<OpenConnection, String>>>;
 
-/// Connections by address. Clones share them.
+/// A pool of gRPC connections to other processes. Clones share the pool.
 #[derive(Debug, Clone, Default)]
 pub struct Channels {
     identity: Option<Identity>,
@@ -84,7 +90,8 @@ struct ConnectAttempts {
 #[derive(Debug, Clone)]
 pub(crate) struct NumberedChannel {
     pub(crate) channel: Channel,
-    /// The transfer progress, which all calls on the connection share because each may wait behind the others.
+    /// The time of the connection's last transfer progress. All calls on the connection share it, because one call can
+    /// be queued behind another's data.
     pub(crate) progress: TransferProgress,
     dialler: Dialler,
     target: Target,
@@ -98,7 +105,7 @@ impl Channels {
         Self { identity, ..Self::default() }
     }
 
-    /// The identity that secures the connections.
+    /// Returns the TLS identity that the connections use, if any.
     pub(crate) const fn identity(&self) -> Option<&Identity> {
         self.identity.as_ref()
     }
@@ -132,14 +139,15 @@ impl Channels {
         }
     }
 
-    /// Drops a failed connection. The next call makes a new one, even if other calls still use this one.
+    /// Removes a failed connection from the pool. The next call reconnects, even if other calls are still using the old
+    /// connection.
     pub(crate) fn discard(&self, connection: &NumberedChannel) {
         connection.dialler.demote_address();
         self.remove_attempt(&connection.target, connection.attempt_number);
     }
 
-    /// Drops a connection whose response comes from another node than the expected one. Without TLS, nothing else shows that the
-    /// member's name has led to an IP address that now belongs to another process.
+    /// Drops the connection if `response` came from an unexpected node. Without TLS, this is the only way to detect
+    /// that a member's IP address now belongs to another process.
     pub(crate) fn check_responder(&self, connection: &NumberedChannel, response: &Bytes) {
         let (_, expected, _) = connection.target;
         if expected.is_some_and(|node| is_from_other_node(node, response)) {
@@ -182,7 +190,8 @@ async fn connect(identity: Option<Identity>, (address, node, class): Target) -> 
     let connector = identity.map(|identity| Connector::within_cluster(identity, expectation));
     let endpoint = endpoint(&address, connector.is_some(), class)?;
     let dialler = Dialler::new(address.as_str(), connector, CONNECT_TIMEOUT);
-    // the dialler would wait for the first lookup of a name, which continues after this timeout
+    // Apply an outer timeout, because the dialler would otherwise wait for the first DNS lookup of the host. The lookup
+    // continues in the background.
     match tokio::time::timeout(CONNECT_TIMEOUT * 2, dialler.channel(&endpoint)).await {
         Ok(Ok(channel)) => Ok((channel, dialler, TransferProgress::default())),
         Ok(Err(fault)) => Err(format!("{address}: {}", root_cause(&fault))),

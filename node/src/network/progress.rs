@@ -1,10 +1,12 @@
 //! Timeouts that expire only when a transfer stops making progress.
 //!
-//! A sender cannot see its data move, because sockets and proxies buffer megabytes. So while a stream or a large call is open,
-//! the receiver reports how much has arrived on the connection. The reports also keep either side from sending an HTTP/2 ping,
-//! which would wait behind the data and close the connection. A peer of release 0.4.0 sends none, and gets fixed timeouts.
+//! A sender cannot observe its own progress, because sockets and proxies buffer megabytes. While a stream or a large
+//! call is open, the receiver therefore reports how many bytes have arrived. The reports also suppress HTTP/2 pings,
+//! which would time out behind the data and close the connection. A peer on release 0.4.0 sends no reports, so calls to
+//! it have fixed timeouts.
 //!
-//! Both ends of a stream learn of its progress through empty messages, which are never sent over the network.
+//! The transport signals progress to the local reader of a stream with empty messages, which are never sent over the
+//! network.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -38,13 +40,13 @@ const PROGRESS_BYTES_MIN: u64 = 256;
 /// The longest time that a link counts as active after a fast transfer, which is enough to cover a retransmission.
 const ACTIVE_PERIOD_MAX: Duration = Duration::from_millis(1_600);
 
-/// Whether the connections that one node has opened are moving data at a useful rate. Clones share it.
+/// Tracks whether a node's outgoing connections are transferring data at a useful rate. Clones share the state.
 #[derive(Debug, Clone, Default)]
 pub struct LinkActivity(Arc<Mutex<Option<Instant>>>);
 
 impl LinkActivity {
-    /// Records that a connection has carried `bytes`. The link counts as active for as long as they would take on the
-    /// slowest shared link, so occasional small messages are not mistaken for a transfer.
+    /// Records that a connection has carried `bytes`, and marks the link as active for their transfer time at the
+    /// slowest supported rate. Occasional small messages are therefore not mistaken for a transfer.
     pub fn record(&self, bytes: u64) {
         let (mut until, now) = (self.0.lock(), Instant::now());
         *until = Some((until.unwrap_or(now).max(now) + shared_link_transfer_time(bytes)).min(now + ACTIVE_PERIOD_MAX));
@@ -60,17 +62,17 @@ impl LinkActivity {
 pub struct TransferProgress(Arc<Mutex<Option<Instant>>>);
 
 impl TransferProgress {
-    /// Records that data has moved.
+    /// Records that the transfer has just made progress.
     pub fn record(&self) {
         if !is_injected(InjectedBug::TimeoutIgnoresProgress) {
             *self.0.lock() = Some(Instant::now());
         }
     }
 
-    /// Waits for a call that began at `began`.
+    /// Waits for `call`, with a timeout that starts at `began` and restarts whenever the transfer makes progress.
     ///
     /// # Errors
-    /// [`CallError::Timeout`] once nothing has moved for `time_limit`.
+    /// Returns [`CallError::Timeout`] if the transfer makes no progress for `time_limit`.
     pub async fn wait<T>(
         &self,
         mut began: Instant,
@@ -91,13 +93,14 @@ impl TransferProgress {
     }
 }
 
-/// Calls `on_progress` whenever the peer reports that it has received data. Poll it before the data is sent.
+/// Calls `on_progress` whenever the peer reports that it has received data. Start polling this future before sending
+/// the data.
 pub(super) async fn watch_progress_reports(
     channel: Channel,
     activity: LinkActivity,
     on_progress: impl Fn(),
 ) -> Infallible {
-    // the connection owns the stream of requests, which has to end when this future is dropped
+    // The connection owns the request stream, so use a drop guard to end that stream when this future is dropped.
     let (_following, dropped) = oneshot::channel::<()>();
     let requests = ticks(CALLER_KEEP_ALIVE_INTERVAL).map(|()| ConnectionProgress::default()).take_until(dropped);
     if let Ok(mut reports) = InternalClient::new(channel).progress(requests).await {
@@ -131,7 +134,7 @@ pub(super) async fn watch_received_data(caller: Option<Caller>, on_progress: imp
     std::future::pending().await
 }
 
-/// The next message of a stream, without the empty ones that report progress.
+/// Receives the next message from `stream`, skipping the empty messages that signal transfer progress.
 pub(crate) async fn next_message(stream: &mut Duplex) -> Option<Result<Bytes, CallError>> {
     loop {
         let message = stream.incoming.recv().await?;
@@ -141,7 +144,7 @@ pub(crate) async fn next_message(stream: &mut Duplex) -> Option<Result<Bytes, Ca
     }
 }
 
-/// The bytes that arrive on a connection in each interval.
+/// Returns a stream that yields the number of bytes received from `caller` during each [`REPORT_INTERVAL`].
 fn received_bytes(caller: Caller) -> impl Stream<Item = u64> {
     let mut counted = caller.received_bytes();
     ticks(REPORT_INTERVAL).map(move |()| {

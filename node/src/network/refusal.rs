@@ -9,7 +9,7 @@ use tonic::{Code, ConnectError, Status};
 
 const CODE_KEY: &str = "seriatim-refused";
 const RETRY_KEY: &str = "seriatim-retry-ms";
-/// Codes of [`CallError::Refused`] that the network itself uses.
+/// The [`CallError::Refused`] code for a method that the server does not support.
 pub(super) const NOT_SERVED: u16 = 1_000;
 const TOO_LARGE: u16 = 1_001;
 
@@ -30,8 +30,8 @@ pub(super) fn to_status(error: CallError) -> Status {
     }
 }
 
-/// Converts a gRPC status to a [`CallError`]. The call is assumed to have possibly run unless the status proves
-/// otherwise.
+/// Converts a gRPC status to a [`CallError`]. The error leaves open whether the server ran the call, unless the status
+/// proves that it did not.
 pub(super) fn from_status(status: &Status) -> CallError {
     if let Some(code) = metadata_number(status.metadata(), CODE_KEY) {
         let retry_after = metadata_number(status.metadata(), RETRY_KEY).map(Duration::from_millis);
@@ -45,7 +45,7 @@ pub(super) fn from_status(status: &Status) -> CallError {
     match status.code() {
         Code::DeadlineExceeded => CallError::Timeout,
         Code::Unimplemented => refused(NOT_SERVED),
-        // tonic's own message size limits
+        // tonic returns `OutOfRange` when a message exceeds its size limit.
         Code::OutOfRange => refused(TOO_LARGE),
         Code::Ok
         | Code::Cancelled

@@ -1,4 +1,4 @@
-//! The server side: the gRPC service `Internal` in front of a [`Service`].
+//! The server for the gRPC service `Internal`, which forwards calls and streams to a [`Service`].
 
 use std::fmt;
 use std::pin::pin;
@@ -24,7 +24,7 @@ use super::transport::STREAM_BUFFER_MESSAGES;
 use super::{MESSAGE_BYTES_MAX, progress, refusal};
 use crate::access::authorise;
 
-/// Serves a [`Service`] to nodes and other roles.
+/// A gRPC server that exposes a [`Service`] to the cluster's other processes.
 #[derive(Clone)]
 pub struct InternalServer {
     service: Arc<dyn Service>,
@@ -82,7 +82,8 @@ impl Internal for InternalServer {
         Ok(Response::new(InternalMessage { method: message.method, body }))
     }
 
-    /// Returns at once. The stream is passed to the service when its first message names the method.
+    /// Accepts a stream immediately. A background task passes the stream to the service once the first message has
+    /// identified the method.
     async fn stream(
         &self,
         request: Request<Streaming<InternalMessage>>,
@@ -158,7 +159,7 @@ async fn receive(
     }));
     loop {
         let item = match next {
-            // each message names its sender, so each one is checked
+            // Authorise every message, because each message carries its own sender id.
             Ok(Some(message)) => match authorise(peer, method, &message.body) {
                 Ok(()) => Ok(message.body),
                 Err(problem) => Err(refusal::from_status(&refusal_status(problem))),

@@ -1,4 +1,4 @@
-//! The gRPC client for calls and streams between roles.
+//! The gRPC client for calls and streams between the cluster's processes.
 
 use std::time::Duration;
 
@@ -23,9 +23,10 @@ use super::{LinkActivity, MESSAGE_BYTES_MAX, refusal};
 use crate::access::ExpectedRole;
 use crate::peer_request::PeerRequest;
 
-/// Messages of one stream that are buffered in each direction; HTTP/2 windows limit the rest.
+/// The number of messages that a stream buffers in each direction. HTTP/2 flow control limits any further data.
 pub(super) const STREAM_BUFFER_MESSAGES: usize = 16;
-/// The largest call that needs no progress reports: a quarter of a second on the slowest link.
+/// The maximum size of a call that is sent without progress reports. This size takes a quarter of a second on the
+/// slowest supported link.
 const UNREPORTED_BYTES_MAX: usize = 16 * 1024;
 /// How long the server may take to accept a stream on an existing connection.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -37,7 +38,7 @@ pub struct GrpcTransport {
 }
 
 impl GrpcTransport {
-    /// A transport over these connections, which may be shared.
+    /// Creates a transport that uses the given connection pool, which may be shared.
     #[must_use]
     pub const fn new(channels: Channels) -> Self {
         Self { channels }
@@ -54,8 +55,8 @@ impl GrpcTransport {
         let began = Instant::now();
         let deadline = began + time_limit;
         if method == Method::RaftVote || matches!(PeerRequest::decode(method, &body), PeerRequest::Connectivity(_)) {
-            // open the replication connection early, so that no handshake delays a new leader's first entry or the
-            // first bundle sent to it
+            // Open the replication connection early, so that its handshake does not delay the first entry from a new
+            // leader or the first bundle sent to that leader.
             let (channels, to) = (self.channels.clone(), to.clone());
             drop(seams::tasks::spawn(async move { channels.get(&to, role, TrafficClass::Replication).await }));
         }
@@ -119,7 +120,8 @@ impl GrpcTransport {
                 loop {
                     let response = tokio::select! {
                         response = responses.message() => response,
-                        // the user has dropped the stream; dropping the call informs the server
+                        // Stop if the local consumer has dropped the stream. Dropping the gRPC call notifies the
+                        // server.
                         () = incoming.closed() => return,
                     };
                     match response {
@@ -136,12 +138,13 @@ impl GrpcTransport {
             }
             Ok(Err(status)) => self.handle_failure(&connection, &status),
             Err(_) => {
-                // the reports of another call may be keeping a connection open that no longer carries requests
+                // Discard the connection explicitly, because another call's progress reports can keep it alive although
+                // it no longer delivers requests.
                 self.channels.discard(&connection);
                 CallError::Timeout
             }
         };
-        // the user may have dropped the stream
+        // Ignore a send error, because the local consumer may have dropped the stream.
         drop(incoming.send(Err(failure)).await);
     }
 
@@ -187,7 +190,7 @@ fn message(method: Method, body: Bytes) -> InternalMessage {
     InternalMessage { method: u32::from(method.number()), body }
 }
 
-/// A short name, for the attribute `error.type`.
+/// Returns the error's short name for the tracing attribute `error.type`.
 const fn error_type(error: &CallError) -> &'static str {
     match error {
         CallError::Unreachable(_) => "unreachable",

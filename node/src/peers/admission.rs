@@ -2,9 +2,9 @@
 //! its incarnation, both node ids, the sender's membership, its disk, and whether it is the only process with its node
 //! id.
 //!
-//! A sender's claim that this node is excluded counts only after the sender has passed all checks, so that a clone
-//! cannot exclude a member. The sender must also share this node's history. One such peer is enough to prove a stale
-//! disk, because only one peer may know. A removal needs a majority.
+//! This node accepts a report of its own exclusion only from a peer that has passed all checks and belongs to the same
+//! cluster, so that a clone cannot exclude a member. One peer's report is enough to prove a rolled-back disk, because
+//! that peer may be the only witness of the newer state. A removal must be confirmed by a majority.
 
 use injected_bugs::{InjectedBug, is_injected};
 use seams::{Address, Method};
@@ -17,12 +17,13 @@ use super::refusal::{Exclusion, PeerRefusal};
 use super::{AppliedCluster, PeerState, Peers, PeersState};
 
 impl Peers {
-    /// Checks a request's envelope. Returns the envelope for the response, which contains any refusal.
+    /// Checks a request's envelope (its identity header), and returns the envelope for the response. If the request is
+    /// refused, that envelope contains the reason.
     pub(super) fn admit_request(&self, method: Method, request: &Envelope) -> Envelope {
         let mut state = self.state();
         let admitted = self.admit(&mut state, request, None).and_then(|()| {
-            // the sender may be a founding member that has not learned the incarnation yet, or an unknown peer that is
-            // forming its own cluster
+            // A sender with neither an incarnation nor a registered key cannot be identified. It may be a founding
+            // member that has not learned the incarnation yet, or an unknown peer that is forming its own cluster.
             let is_anonymous = request.incarnation.is_none() && !self.applied().keys.contains_key(&request.from);
             let may_ask = request.is_newcomer && method == Method::Status;
             if is_anonymous && !may_ask && self.incarnation_in(&state).is_some() {
@@ -41,7 +42,7 @@ impl Peers {
         if let Some(PeerRefusal::Excluded(exclusion) | PeerRefusal::Superseded(exclusion)) = refusal {
             response.excluded_process = Some((request.disk.start.nonce, exclusion));
         }
-        // a process also probes its own addresses
+        // Do not count or log refusals of the probes that this process sends to its own addresses.
         if let Some(refusal) = refusal.filter(|_| request.disk.start != self.0.disk.start) {
             self.0.refusals.record(refusal, Some((request.from, &request.address)));
         }
@@ -72,7 +73,8 @@ impl Peers {
         admitted.inspect_err(|refusal| self.0.refusals.record(*refusal, Some((response.from, address.as_str()))))
     }
 
-    /// Checks a request without an envelope, which an older binary may send until the cluster has an incarnation.
+    /// Checks a request that has no envelope (identity header). These requests come from older binaries, and are
+    /// accepted only until the cluster has an incarnation.
     pub(super) fn admit_without_envelope(&self, method: Method, message: &[u8]) -> Result<(), PeerRefusal> {
         let (mut state, sender) = (self.state(), sequencer::sender(method, message));
         let admitted = if state.is_excluded_or_closed() {
@@ -80,7 +82,7 @@ impl Peers {
         } else if self.incarnation_in(&state).is_some() {
             Err(PeerRefusal::NoEnvelope)
         } else if sender.is_some_and(|sender| self.applied().has_removed(sender)) {
-            // after a restore, every node of the old cluster counts as removed
+            // Refuse a removed node. After a restore, this includes every node of the old cluster.
             Err(PeerRefusal::Excluded(Exclusion::Removed))
         } else {
             self.check_empty_log_vote(method, sender)
@@ -90,7 +92,8 @@ impl Peers {
         admitted.inspect_err(|refusal| self.0.refusals.record(*refusal, sender.map(|sender| (sender, "unknown"))))
     }
 
-    /// Holds back votes until the first election may begin, and notes when there is a leader.
+    /// Refuses vote requests until the first election after startup may begin. An append request from a leader can end
+    /// that delay.
     fn gate_first_election(&self, state: &mut PeersState, method: Method, sender: NodeId) -> Result<(), PeerRefusal> {
         if method == Method::RaftAppend {
             state.first_election.record_append(sender);
@@ -106,7 +109,7 @@ impl Peers {
             return Ok(());
         }
         let listed = &self.0.options.configured_members;
-        // without a list, `admin init` names the members
+        // If `--members` is empty, accept any founding node, because `admin init` supplies the member list.
         let are_listed =
             |founder| listed.is_empty() || (listed.contains_key(&founder) && listed.contains_key(&self.id()));
         if founder.is_some_and(are_listed) { Ok(()) } else { Err(PeerRefusal::EmptyLog) }
@@ -126,7 +129,8 @@ impl Peers {
         let applied = self.applied();
         let has_same_incarnation = envelope.incarnation.is_some() && envelope.incarnation == self.incarnation_in(state);
         if let Err(refusal) = self.check_identities(state, &applied, envelope, callee.map(|(node, _)| node)) {
-            // members that have swapped addresses first find each other through misaddressed messages
+            // Record the sender's address even from a misaddressed message, so that members that have swapped addresses
+            // can find each other.
             let is_of_this_cluster = has_same_incarnation
                 || applied.keys.get(&envelope.from).map(Fingerprint::from) == Some(envelope.from_key);
             if matches!(refusal, PeerRefusal::OtherNode { .. }) && is_of_this_cluster {
@@ -142,11 +146,12 @@ impl Peers {
         self.check_disk(peer, &applied, envelope)?;
         peer.is_older_binary = false;
         let is_confirmed = self.confirm_process(peer, &applied, envelope, callee.map(|(_, address)| address))?;
-        // a cluster that is still forming cannot distinguish its members from those of another cluster with the same
-        // name
+        // Check that the sender knows this node's incarnation or key, because a cluster that is still forming may
+        // mistake a node of another cluster with the same name for its own member.
         let knows_this_node =
             has_same_incarnation || envelope.to_key == Some(Fingerprint::from(&self.0.dependencies.key));
-        // an empty node belongs to the cluster that calls it, not to a cluster that only responds to its calls
+        // A node with an empty log adopts the sender's incarnation only if the sender made the call or knows this
+        // node's key. A response alone does not show that this node belongs to the sender's cluster.
         let belongs = || match self.log_end() {
             0 => knows_this_node || callee.is_none(),
             _ => self.shares_history(state, envelope),
@@ -163,8 +168,8 @@ impl Peers {
         }
     }
 
-    /// Whether the sender shares this node's history: it has the same incarnation or, if either side has none, it is a voter in this
-    /// node's membership and has its registered key.
+    /// Whether the sender belongs to this node's cluster. The incarnations are compared if both are known. Otherwise
+    /// the sender must be a known voter and present its registered key.
     pub(super) fn shares_history(&self, state: &PeersState, envelope: &Envelope) -> bool {
         match self.incarnation_in(state).zip(envelope.incarnation) {
             Some((local, other)) => local == other,
@@ -175,7 +180,7 @@ impl Peers {
         }
     }
 
-    /// Handles the sender's claim that this process must not take part.
+    /// Handles a peer's report that this process is excluded from the cluster.
     fn handle_exclusion_claim(
         &self,
         state: &mut PeersState,
@@ -227,7 +232,8 @@ impl Peers {
         Ok(())
     }
 
-    /// Checks the sender's disk against the registry, and against this process's later observations.
+    /// Checks that the sender's disk was not rolled back or cloned, using the replicated disk registry and any newer
+    /// state that this process has observed.
     fn check_disk(
         &self,
         peer: &mut PeerState,
@@ -239,7 +245,7 @@ impl Peers {
             return Err(PeerRefusal::Excluded(exclusion));
         }
         let registered = applied.registered_disk(envelope.from);
-        // the registry in the log decides between two copies of a disk, whichever copy this process has seen
+        // The replicated disk registry overrides this process's own observation of which copy of a disk is current.
         let is_overruled = |seen: &DiskRecord| {
             registered.is_some_and(|it| it.start != seen.start && it.start.number >= seen.start.number)
         };
@@ -247,8 +253,8 @@ impl Peers {
             let unrecorded_end =
                 if seen.start == disk.start { 0 } else { acknowledged_log_end(&self.status(), envelope) };
             let record = DiskRecord { start: seen.start, log_end: unrecorded_end.max(*log_end) };
-            // If the previously accepted process started from a shorter log on another copy of the disk, that copy was
-            // stale. It invalidates the original disk only if it has exchanged votes or entries with this process.
+            // Detect whether the peer's previous process ran on an outdated clone of the sender's disk. In that case,
+            // refuse the sender only if the clone has exchanged votes or entries with this process.
             let was_stale = matches!(record.check(disk), Err(StaleDisk::MissedStart(_)))
                 && seen.log_end < disk.log_end
                 && !seen.earlier_starts.contains(&disk.start)
@@ -260,8 +266,8 @@ impl Peers {
         Err(peer.refuse_stale_disk(envelope, stale))
     }
 
-    /// Checks that the sender is the accepted process for its node id. Returns false if that cannot be confirmed but
-    /// the sender's messages are accepted anyway.
+    /// Checks that the sender is the one process that may use its node id. Returns `Ok(false)` if the sender cannot be
+    /// called back for confirmation, but its messages are accepted anyway.
     fn confirm_process(
         &self,
         peer: &mut PeerState,
@@ -274,8 +280,8 @@ impl Peers {
         if is_seen && responding_address.is_none() && peer.responding_address.is_some() {
             return Ok(true);
         }
-        // a node outside this node's membership cannot be searched for, and may belong to another cluster if this node
-        // is empty
+        // If the sender is not a known member, only record its address. Probes cover only members, and the sender may
+        // belong to another cluster if this node has not joined one yet.
         if self.membership_address(node).is_none() {
             peer.address_hints.insert(node, Address::new(&envelope.address));
             return Ok(true);
@@ -307,7 +313,7 @@ impl Peers {
 }
 
 impl PeersState {
-    /// Records that a message of this method was exchanged with the sender of the envelope.
+    /// Records which of the peer's processes last exchanged Raft votes, entries or snapshots with this node.
     pub(super) fn record_exchange(&mut self, method: Method, envelope: &Envelope) {
         if matches!(method, Method::RaftAppend | Method::RaftVote | Method::RaftSnapshotChunk) {
             self.peers.entry(envelope.from).or_default().last_participating_start = Some(envelope.disk.start);
@@ -317,7 +323,8 @@ impl PeersState {
 
 impl PeerState {
     fn refuse_stale_disk(&mut self, envelope: &Envelope, stale: StaleDisk) -> PeerRefusal {
-        // no cause for a warning, because a message can outlive its process
+        // Refuse a delayed message from an earlier process on the same disk without a warning, because that is normal
+        // after a restart.
         if self.accepted_disk.as_ref().is_some_and(|(seen, _)| seen.earlier_starts.contains(&envelope.disk.start)) {
             return PeerRefusal::Superseded(Exclusion::StaleDisk(stale));
         }
@@ -326,8 +333,9 @@ impl PeerState {
     }
 }
 
-/// On the leader: the index before which the sender's node has acknowledged entries that its disk must still hold. After a later
-/// vote, it may have dropped those that are not committed.
+/// Returns the index after the last acknowledged entry that the sender's disk must still contain, or 0 if this node is
+/// not the leader. If the sender has cast a newer vote, only committed entries count, because it may have truncated the
+/// rest.
 fn acknowledged_log_end(status: &Status, envelope: &Envelope) -> u64 {
     let matched = status.replicated.get(&envelope.from).copied().flatten().filter(|_| status.role == RaftRole::Leader);
     let committed = status.committed.map(|id| id.index);

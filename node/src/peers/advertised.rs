@@ -1,10 +1,12 @@
-//! Moves a member to its advertised address while its address in the membership still works, or when that stops working later.
+//! Switches a running member from its address in the Raft membership to its advertised address, either on request or
+//! when the old address stops working.
 //!
-//! Only the process that is already accepted as the member can cause an address change, and that same process must
-//! respond at the new address. A process on a cloned disk has a different start nonce, so it can do neither.
+//! Only a member's current process can change the member's address, and that process must respond at the new address. A
+//! process on a cloned disk has a different start nonce, so it cannot redirect the member's traffic.
 //!
-//! A node requests a move by listing itself at the new address in its responses to probes. It does not if its address merely
-//! defaults to `--listen`, because that would replace the host name or the proxy that an operator has put into the membership.
+//! A node requests an address change by listing the new address in its probe responses. A node whose address merely
+//! defaults to `--listen` requests no change, because that would replace a host name or proxy that an operator put into
+//! the membership.
 
 use std::time::Duration;
 
@@ -15,7 +17,8 @@ use tokio::time::sleep;
 
 use super::Peers;
 
-/// The pause between two checks. They send messages only while an advertised address is not in use.
+/// The interval between checks of the members' advertised addresses. A check sends messages only if an advertised
+/// address differs from the address in use.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const UNREACHABLE_AFTER_CHECKS: u32 = 3;
 
@@ -33,7 +36,7 @@ impl Peers {
         }
     }
 
-    /// The warning of a node whose configured address is not in the membership yet.
+    /// Returns a warning if this node's configured address differs from its address in the Raft membership.
     pub(super) fn address_warning(&self) -> Option<String> {
         let (node, advertised) = (self.id(), &self.0.options.address);
         let known =
@@ -58,7 +61,8 @@ impl Peers {
         if !is_requested() && self.probe(node, &old).await && !is_requested() {
             return;
         }
-        // the second probe distinguishes a dead address from a paused process
+        // Probe the old address again before switching, because the first probe may have failed only while the process
+        // was paused.
         if self.process_at(node, &new).await == Some(start)
             && (is_requested() || !self.probe(node, &old).await)
             && advertised().is_some_and(|(current, _)| current == start)
@@ -74,7 +78,8 @@ impl Peers {
         let Some(old) = self.address_of(node).filter(|old| old != new) else { return };
         let followers: Vec<_> = others.iter().filter_map(|other| Some((*other, self.address_of(*other)?))).collect();
         join_all(followers.iter().map(|(other, at)| self.probe(*other, at))).await;
-        // A node's probes of itself also leave a hint, which confirms nothing.
+        // Require that another member reports the new address. An address recorded by this node's probe of itself is no
+        // confirmation.
         let is_confirmed = self
             .state()
             .peers
@@ -83,7 +88,8 @@ impl Peers {
         let needs_no_follower = others.is_empty() && self.0.options.is_address_configured;
         if is_confirmed
             || (needs_no_follower && self.is_self_reachable_at(new).await)
-            // behind NAT, the only member may not reach its own new address
+            // The only member of a cluster also switches if its old address is unreachable, because a node behind NAT
+            // may be unable to probe its own new address.
             || (others.is_empty() && self.is_unreachable_at(&old).await)
         {
             self.move_to(node, new.clone());

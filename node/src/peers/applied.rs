@@ -1,4 +1,4 @@
-//! The members, their keys and their disks, as far as this replica has applied the log.
+//! The cluster's members, their keys and their registered disks, as of this replica's last applied log entry.
 
 use std::collections::BTreeMap;
 
@@ -28,12 +28,12 @@ pub struct AppliedCluster {
     pub registry: Option<Registry>,
     /// The index of the log entry that set the members.
     pub membership_index: Option<u64>,
-    /// The settings, which are signed if the ledger has governors.
+    /// The ledger's governance status, including the settings that need the governors' signatures on a governed ledger.
     pub governance: GovernanceStatus,
     position: Option<Vec<u8>>,
 }
 
-/// An [`AppliedCluster`] on disk.
+/// The on-disk form of an [`AppliedCluster`].
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct StoredCluster {
     protocol: u8,

@@ -1,4 +1,4 @@
-//! Checks the history of a node before it is added to the membership.
+//! Checks that a joining node has no data from another cluster before it is added to the membership.
 
 use std::time::Duration;
 
@@ -18,12 +18,12 @@ use crate::handshake::{Handshake, StartupStage};
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// What a node that is about to join has on its disk.
+/// Whether the data on a joining node's disk is compatible with this cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CandidateHistory {
     /// The node is empty, or has this cluster's data from an earlier attempt to join.
     Compatible,
-    /// Data of another cluster, such as a restored backup.
+    /// The node has data from another cluster, such as a restored backup.
     Different,
     /// The node was started with the name of another ledger.
     OtherLedger,
@@ -54,7 +54,8 @@ impl Peers {
         if let Some(response) = probed.and_then(|mut message| Envelope::open(&mut message)) {
             return (response.from == node).then(|| self.classify_history(&response));
         }
-        // a node whose replica is not running yet, or whose release has no envelopes, responds only to a handshake
+        // Fall back to a handshake, because a node that is still starting, or that runs an older release, serves no
+        // other request.
         let handshake = Handshake::try_from_slice(&self.call_status(node, address, Bytes::new()).await?).ok()?;
         (handshake.node == node).then_some(match handshake.stage {
             _ if handshake.cluster != self.0.dependencies.identity.cluster => CandidateHistory::OtherLedger,
@@ -68,7 +69,8 @@ impl Peers {
         if response.cluster != self.0.dependencies.identity.cluster {
             return CandidateHistory::OtherLedger;
         }
-        // a restored node knows this node's key too, but as that of a former member
+        // Knowing this node's key is not enough, because a node restored from a backup also knows the key, but regards
+        // this node as removed.
         let knows_this_member = response.to_key == Some(Fingerprint::from(&self.key()))
             && response.refusal != Some(PeerRefusal::Excluded(Exclusion::Removed));
         let is_compatible = match response.incarnation {

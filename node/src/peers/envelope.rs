@@ -1,7 +1,8 @@
 //! The envelope around a message between nodes: `ENVELOPE_PREFIX`, the borsh encoding of [`Envelope`], then the
 //! message.
 //!
-//! Both requests and responses have envelopes. A stream begins with an empty envelope in each direction.
+//! Both requests and responses carry an envelope, the header that identifies sender and recipient. On a stream, each
+//! side sends its envelope once, as the first message.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{Buf, Bytes};
@@ -39,7 +40,8 @@ pub(super) struct Envelope {
     /// The state of the sender's disk when its process started.
     pub(super) disk: DiskLineage,
     pub(super) vote: (u64, NodeId),
-    /// The nonce of an excluded process that uses the recipient's node id, and the reason for the exclusion.
+    /// Notifies the recipient that a process with its node id is excluded from the cluster. The value is that process's
+    /// start nonce and the reason.
     pub(super) excluded_process: Option<(u64, Exclusion)>,
     /// In a response, the reason why the request was not executed.
     pub(super) refusal: Option<PeerRefusal>,
@@ -81,7 +83,7 @@ pub fn strip_envelope(mut message: Bytes) -> Bytes {
     if is_refusal { Bytes::new() } else { message }
 }
 
-/// Whether the envelope of a response shows that it does not come from this member of the caller's cluster.
+/// Whether a response's envelope shows that it came from a node other than `node`, or from another cluster.
 pub(crate) fn is_from_other_node(node: NodeId, response: &Bytes) -> bool {
     Envelope::open(&mut response.clone()).is_some_and(|envelope| {
         envelope.from != node

@@ -1,9 +1,9 @@
-//! The first election after a start waits for the other voters.
+//! Delays the first election after startup until the other voters have responded.
 //!
 //! When machines start together, a node on a rolled-back disk and a lagging member could elect a leader before an
-//! up-to-date member responds. A node that has not heard from a leader therefore joins no election until every voter
-//! has responded. It then favours the longest log, which may hold commits that no registry has recorded yet. Both waits
-//! are short, so that a majority is still enough.
+//! up-to-date member responds. A node that has not heard from a leader therefore waits for every voter to respond
+//! before it votes. It then votes at first only for the longest log, which may contain commits that the disk registry
+//! has not recorded yet. Both restrictions time out quickly, so a majority can still elect a leader.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use sequencer::NodeId;
 use tokio::time::Instant;
 
-/// The multiplier for the grace period if a voter is running but still opening its disk.
+/// The maximum number of grace periods for which the first election waits for a voter that is still opening its disk.
 const OPENING_GRACE_FACTOR: u32 = 10;
 
 /// Tracks the voters' responses since startup, to decide when the first election may begin.
@@ -21,7 +21,7 @@ pub(super) struct FirstElection {
     started_at: Instant,
     /// The time at which the node stops waiting for voters that have not responded.
     deadline: Instant,
-    /// The most recent time at which a voter responded for the first time.
+    /// The time at which the latest voter was added to `log_ends`. Repeated responses from a voter do not update it.
     last_responded_at: Instant,
     /// The index after each voter's last entry, or `None` if the voter's binary does not report it.
     log_ends: BTreeMap<NodeId, Option<u64>>,
@@ -38,8 +38,8 @@ impl FirstElection {
         (self.grace, self.deadline) = (Duration::ZERO, self.started_at);
     }
 
-    /// Records an append from a leader. It may have been sent before this node started, by a leader that has since crashed. It
-    /// therefore ends the waits only if that leader has responded to a probe, or if the time for responses is over.
+    /// Records an append request from `leader`. The election delay ends only if that leader has responded to a probe or
+    /// the deadline has passed, because the request may be an old message from a leader that has since crashed.
     pub(super) fn record_append(&mut self, leader: NodeId) {
         if !self.is_waiting_for(std::iter::once(leader)) {
             self.stop_waiting();
@@ -92,7 +92,7 @@ mod tests {
 
     const GRACE: Duration = Duration::from_secs(2);
 
-    /// The candidates that node 2 with ten entries would vote for.
+    /// Returns the candidates for which node 2 would vote if its log had ten entries.
     fn eligible_candidates(election: &FirstElection) -> Vec<NodeId> {
         (1..=3).filter(|candidate| election.may_vote_for(*candidate, (2, 10), [1, 3].into_iter())).collect()
     }

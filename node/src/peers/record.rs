@@ -18,12 +18,14 @@ const VERSION: u8 = 1;
 const STARTS_MAX: usize = 16;
 const _: () = assert!(STARTS_MAX >= 2, "the registered start is stored beside the current one");
 
-/// A node's persistent record of its cluster incarnation, its process starts and any exclusion.
+/// A node's persistent record of its cluster's incarnation, of each time its process started, and of whether it is
+/// excluded from the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct NodeRecord {
-    /// The cluster's incarnation, from the first message or entry that named it.
+    /// The cluster's incarnation, taken from the first peer message or log entry that contained it.
     pub(super) incarnation: Option<Incarnation>,
-    /// The starts on this disk, oldest first, from the last one that is known to be registered.
+    /// The process starts on this disk, oldest first. The list begins at the latest start that the cluster is known to
+    /// have registered.
     pub(super) starts: Vec<NodeStart>,
     pub(super) excluded: Option<Exclusion>,
 }
@@ -40,7 +42,7 @@ impl NodeRecord {
         log.append(LogBatch::new().put_meta(MetaKey::Node, canonical_bytes(&(VERSION, self))))
     }
 
-    /// Returns the exclusion that an earlier process recorded on this disk.
+    /// Returns the stored reason why this node is excluded from the cluster, if it is.
     pub(super) fn exclusion(&self) -> Option<Exclusion> {
         self.excluded.filter(|_| !is_injected(InjectedBug::ExclusionNotPersisted))
     }
@@ -50,7 +52,7 @@ impl NodeRecord {
         self.excluded = self.exclusion();
         let start =
             NodeStart { number: self.starts.last().map_or(1, |last| last.number + 1), nonce: next_u64(entropy) };
-        // the oldest starts are retained, because they show where a clone diverged from the member's disk
+        // Retain the oldest process starts, because they show where a cloned disk diverged from the original.
         self.starts.truncate(STARTS_MAX - 1);
         let earlier = self.starts.clone();
         self.starts.push(start);

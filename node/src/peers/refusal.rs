@@ -1,4 +1,4 @@
-//! Why a message between nodes is refused, and how operators learn of it.
+//! The reasons for refusing a message between nodes, and the log lines and metrics that report them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +15,8 @@ use tokio::time::Instant;
 /// second.
 const LOG_INTERVAL_MIN: Duration = Duration::from_secs(10);
 
-/// Why a process must never take part in the cluster again. Stored on its disk: variants are only ever added.
+/// The reason why a process is permanently excluded from the cluster. The value is stored on disk, so variants may only
+/// be appended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error, BorshSerialize, BorshDeserialize)]
 pub enum Exclusion {
     /// The node id was removed from the membership.
@@ -30,7 +31,7 @@ pub enum Exclusion {
 }
 
 impl Exclusion {
-    /// What is wrong with the node, and what to do.
+    /// Returns a message that tells the operator why `node` is excluded and how to recover.
     #[must_use]
     pub fn advice(self, node: NodeId) -> String {
         match self {
@@ -49,7 +50,8 @@ impl Exclusion {
         }
     }
 
-    /// The warning about a peer's claim that is not enough to stop a node.
+    /// Returns the warning shown when `peer` reports that `node` is excluded, but the other voters have not confirmed
+    /// it.
     pub(super) fn unconfirmed_claim_warning(self, peer: NodeId, node: NodeId) -> String {
         format!(
             "node {peer} claims that node {node} {self}. Node {node} keeps running until its other voters confirm that. Compare \

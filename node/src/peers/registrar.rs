@@ -13,16 +13,17 @@ use tokio::time::{Instant, sleep};
 
 use super::Peers;
 
-/// Time between two checks of the members' progress.
+/// The interval at which the leader checks the members' replication progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The minimum interval between registry entries that only record progress. Only the leader can detect a disk rollback
-/// shorter than this interval.
+/// The minimum interval between log entries that only update each member's acknowledged log position in the disk
+/// registry. A disk rollback shorter than this interval can be detected only by the leader.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(250);
-/// How long the leader waits for an update to be committed.
+/// How long the leader waits for a disk registry update to be committed.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Peers {
-    /// Excludes this node if its own state proves that it must not take part, and keeps its record short. Never returns.
+    /// Watches the applied cluster state, and excludes this node if it was removed or its disk is stale. Also prunes
+    /// old process starts from the node record. Never returns.
     pub(super) async fn follow_registry(self, sequencer: Sequencer) {
         let mut changes = self.0.dependencies.applied.clone();
         loop {
@@ -42,8 +43,8 @@ impl Peers {
                     self.exclude_self(&mut state, exclusion);
                 }
             }
-            // sync the applied position, because the registry is needed most to reject stale disks in the election
-            // after a restart
+            // Sync the committed position, so that the latest disk registry survives a restart. The first election
+            // after the restart needs the registry to reject rolled-back disks.
             sequencer.sync_committed_position().await;
             if changes.changed().await.is_err() {
                 return;
@@ -55,8 +56,8 @@ impl Peers {
     /// Never returns.
     pub(super) async fn register_members(self, sequencer: Sequencer, heads: watch::Receiver<Head>) {
         let (mut applied, mut leadership) = (self.0.dependencies.applied.clone(), sequencer.watch_leadership());
-        // The newest batch, and an index after its entry. Progress beyond that index is not recorded, because each
-        // registry entry would trigger another.
+        // Track the newest batch and the log index just after it. Members' progress beyond that index triggers no disk
+        // registry update, because each update is itself a log entry and would trigger the next.
         let (mut batch, mut batch_end) = (None, 0);
         let mut progress_due = Instant::now();
         while leadership.wait_for(|now| now.role == RaftRole::Leader).await.is_ok() {
@@ -82,7 +83,7 @@ impl Peers {
                     tracing::debug!(%fault, "the registry is not updated yet");
                 }
             }
-            // each branch only ends the pause
+            // Wait for the next poll, a member's restart or a cluster change. All branches are cancel-safe.
             tokio::select! {
                 () = sleep(POLL_INTERVAL) => {}
                 () = self.0.member_started.notified() => {}

@@ -1,7 +1,7 @@
-//! Verifies a peer's claim that this node was removed. One claim only causes a warning.
+//! Verifies a peer's report that this node was removed from the cluster. An unverified report only causes a warning.
 //!
-//! The node stops if a majority of the other voters in its own membership each cite a newer committed membership without it. Under
-//! governors, they also have to show the signed changes that removed it.
+//! This node stops if a majority of the other voters report a newer committed membership that omits it. On a governed
+//! ledger, those voters must also supply the governor-signed changes that removed the node.
 
 use std::time::Duration;
 
@@ -18,21 +18,23 @@ use super::refusal::PeerRefusal;
 use super::{Exclusion, Peers, PeersState, apply_signed_changes};
 use crate::message_prefix::MessagePrefix;
 
-/// The prefix of a removal inquiry. The request holds the number of the first signed change that the sender is missing.
+/// The message prefix of the request in which a node asks whether it was removed from the cluster. The request contains
+/// the number of the first governor-signed change that the sender is missing.
 pub(crate) const REMOVAL_INQUIRY_PREFIX: MessagePrefix = MessagePrefix(b"\xffremoved?\x01");
-/// Shortest time between two inquiries.
+/// The minimum pause before this node asks the voters again whether it was removed.
 const INQUIRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// Evidence that the requesting node was removed. It is the only payload that a member sends with a refusal.
 #[derive(Debug, BorshSerialize, BorshDeserialize)]
 struct RemovalEvidence {
-    /// The log index of the membership that the member has applied.
+    /// The log index of the latest membership entry that the responding node has applied.
     membership_index: Option<u64>,
     changes: Vec<SignedChange>,
 }
 
 impl Peers {
-    /// Builds the response to a removal inquiry. This function reads the tables, so it blocks.
+    /// Builds the response to a node that asks whether it was removed from the cluster. This function reads the tables,
+    /// so it blocks.
     pub(crate) fn removal_evidence(&self, state: &LedgerState, first_change: Option<u64>) -> Bytes {
         let changes = first_change.and_then(|first| state.signed_changes(first, SIGNED_CHANGES_MAX).ok());
         let membership_index = self.applied().membership_index;

@@ -35,7 +35,7 @@ const FULL_ROUND_INTERVAL: Duration = Duration::from_secs(30);
 /// How long the leader waits for a new address to be committed.
 const ADDRESS_CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The handshake request in which a binary without envelope support advertises its address.
+/// The handshake request in which a node advertises its address, as used by binaries older than protocol 6.
 #[derive(Debug, BorshSerialize, BorshDeserialize)]
 struct Introduction {
     node: NodeId,
@@ -71,7 +71,7 @@ impl Peers {
         .into()
     }
 
-    /// Searches for a peer with an older binary at the address that it advertises.
+    /// Handles an address announcement from a peer on an older release, by probing that peer at the announced address.
     pub(crate) fn handle_introduction(&self, message: &[u8]) {
         let Ok(Introduction { node, cluster, address }) = Introduction::try_from_slice(message) else { return };
         let is_elsewhere = self.address_of(node).is_some_and(|known| known.as_str() != address);
@@ -80,8 +80,8 @@ impl Peers {
         }
     }
 
-    /// Starts a background search for a member, because the process identified by `start` claims to be that member at
-    /// address `claimed`.
+    /// Starts probing the possible addresses of `node` in the background, including the `claimed` address. `start`
+    /// identifies the process that claims to be this member, if known.
     pub(super) fn start_search(&self, node: NodeId, peer: &mut PeerState, claimed: Address, start: Option<NodeStart>) {
         if std::mem::replace(&mut peer.is_searching, true) {
             return;
@@ -100,8 +100,9 @@ impl Peers {
         }));
     }
 
-    /// Decides after a search whether the process that claimed a node id is unreachable or a clone. The search began
-    /// after the claim, so any other process that responded either ran concurrently or started later.
+    /// Classifies a process that claims to be `node`, after probing that node's addresses. The process is marked as
+    /// unreachable if nothing responded, and as a clone if an unrelated process responded. A normal restart is not
+    /// mistaken for a clone, because the old process has exited before the probes are sent.
     fn resolve_identity_claim(&self, node: NodeId, start: NodeStart, is_found: bool) {
         let mut state = self.state();
         let peer = state.peers.entry(node).or_default();
@@ -139,7 +140,8 @@ impl Peers {
             [claimed, responding_address, Some(known.clone()), listed].into_iter().flatten().chain(hints.into_values())
         {
             if !tried.contains(&address) && self.probe(node, &address).await {
-                // the member may have started between the two probes
+                // Probe the old address again before switching, because the member may have started just after the
+                // first probe.
                 if tokio::time::timeout(PROBE_TIMEOUT / 4, self.probe(node, &tried[0])).await != Ok(true) {
                     self.record_address_change(node, known, address);
                 }
@@ -150,7 +152,8 @@ impl Peers {
         false
     }
 
-    /// Uses `address` instead of the member's address in the membership, until the leader has written it there.
+    /// Records a member's new address, which overrides its address in the Raft membership until the leader commits the
+    /// change.
     pub(super) fn record_address_change(&self, node: NodeId, known: Address, address: Address) {
         tracing::info!(node, %address, was = %known, "a member has a new address");
         self.state().peers.entry(node).or_default().address_change = (address != known).then_some((known, address));
@@ -162,7 +165,8 @@ impl Peers {
         let Some(mut message) = self.call_status(node, at, self.seal(node, &[])).await else { return false };
         let http_address = match Envelope::open(&mut message) {
             Some(response) if self.admit_response(node, at, &response).is_err() => return false,
-            // the peer responded, but has not confirmed this node's identity yet
+            // Treat a refusal as a successful probe: the peer is reachable, but has not confirmed this node's identity
+            // yet.
             Some(response) if response.refusal.is_some() => return true,
             Some(envelope) => ProbeResponse::try_from_slice(&message).ok().and_then(|response| {
                 let mut state = self.state();
@@ -191,7 +195,8 @@ impl Peers {
         loop {
             let started = Instant::now();
             let response = transport.call_node(node, at, Method::Status, message.clone(), PROBE_TIMEOUT).await;
-            // a member must not count as absent because the first lookup of its name is slow
+            // Retry a call that failed during a slow first DNS lookup, so that the member is not wrongly considered
+            // unreachable.
             let was_resolving = response.is_err() && !tls::lookup_delay(at.as_str(), started.elapsed()).is_zero();
             if was_resolving
                 || matches!(response, Err(CallError::Refused { code, .. }) if code == ProblemKind::Starting.code())
@@ -217,7 +222,7 @@ impl Peers {
 
     /// Whether this process is itself reachable at address `at`.
     pub(super) async fn is_self_reachable_at(&self, at: &Address) -> bool {
-        // address the probe to the unused node id 0, so that the response is sent without checking the sender
+        // Address the probe to the unused node id 0, so that the receiver responds without checking the sender.
         let response = self.call_status(self.id(), at, self.seal(0, &[])).await;
         response
             .and_then(|mut response| Envelope::open(&mut response))
@@ -235,7 +240,7 @@ impl Peers {
     /// learns of its removal. Never returns.
     pub(super) async fn probe_members(self, sequencer: Sequencer) {
         let mut next_full_round = Instant::now();
-        // this node's own server does not respond immediately after startup
+        // Delay the self-probe, because this node's own server does not respond immediately after startup.
         let mut self_probe_due = Some(Instant::now() + SELF_PROBE_DELAY);
         loop {
             let is_full = Instant::now() >= next_full_round;
@@ -248,7 +253,7 @@ impl Peers {
                 join_all(others.iter().map(|node| self.find_member(*node, None))).await;
             }
             if !has_leader {
-                // this node may know no members yet, or only members that have been replaced
+                // Also probe the nodes in `--members`, because this node's membership may be empty or out of date.
                 let is_non_member = |node: NodeId| node != self.id() && members.address(node).is_none();
                 let non_members = self.0.options.configured_members.iter().filter(|(node, _)| is_non_member(**node));
                 join_all(non_members.map(|(node, address)| self.probe(*node, address))).await;

@@ -1,4 +1,5 @@
-//! Adds and checks envelopes on calls and streams, on both the client side and the server side.
+//! Adds and checks envelopes (the headers that identify sender and recipient) on calls and streams between nodes, as
+//! both client and server.
 
 use std::time::Duration;
 
@@ -15,17 +16,19 @@ use super::{Exclusion, Peers};
 use crate::network::next_message;
 use crate::peer_request::PeerRequest;
 
-/// The error codes with which an older binary's sequencer (2) and other services (400) refuse an envelope.
+/// The error codes with which an older binary refuses a message that has an envelope (identity header): 2 from its
+/// sequencer, and 400 from its other services.
 const ENVELOPE_UNSUPPORTED_CODES: [u16; 2] = [2, 400];
 
-/// Whether a request to a node is sent with or without an envelope.
+/// Whether a request to a node is sent with an envelope, the header that identifies sender and recipient.
 enum RequestFraming {
     WithEnvelope(Box<Envelope>),
     WithoutEnvelope,
 }
 
 impl Peers {
-    /// Checks the envelope of a request, calls `serve` with its message, and wraps the response in an envelope.
+    /// Checks a request's envelope (identity header), passes the message to `serve`, and adds an envelope to the
+    /// response.
     pub(crate) async fn serve<F>(
         &self,
         method: Method,
@@ -48,7 +51,8 @@ impl Peers {
         Ok(response.seal(&message))
     }
 
-    /// Checks and responds to the envelope that opens a stream. Returns the rest of the stream if it is admitted.
+    /// Checks the envelope (identity header) at the start of an incoming stream, and responds to it. Returns the rest
+    /// of the stream if the sender is accepted.
     pub(crate) async fn accept(&self, method: Method, mut stream: Duplex) -> Option<Duplex> {
         let mut first = next_message(&mut stream).await?.ok()?;
         let Some(request) = Envelope::open(&mut first) else {
@@ -60,10 +64,11 @@ impl Peers {
         response.refusal.is_none().then_some(stream)
     }
 
-    /// Checks an envelope that came beside a request of another protocol ([`Self::seal`] with an empty message).
+    /// Checks a standalone envelope (sender and recipient header) that accompanies a request outside the node-to-node
+    /// protocol. The sender creates it by calling [`Self::seal`] with an empty message.
     ///
     /// # Errors
-    /// Why the request is not for this node.
+    /// Returns the reason for the refusal if the envelope is missing or fails a check.
     pub fn admit_envelope(&self, mut sealed: Bytes) -> Result<(), String> {
         let refusal = match Envelope::open(&mut sealed) {
             Some(request) => self.admit_request(Method::Status, &request).refusal,
@@ -72,12 +77,12 @@ impl Peers {
         refusal.map_or(Ok(()), |refusal| Err(refusal.to_string()))
     }
 
-    /// Whether a message between nodes has an envelope.
+    /// Whether a message between nodes starts with an envelope, the header that identifies sender and recipient.
     pub(crate) fn has_envelope(message: &Bytes) -> bool {
         Envelope::open(&mut message.clone()).is_some()
     }
 
-    /// Puts a message back before the others of a stream.
+    /// Returns a stream that yields `first`, followed by the remaining messages of `stream`.
     fn prepend(&self, first: Bytes, stream: Duplex) -> Duplex {
         let Duplex { outgoing, incoming: mut rest } = stream;
         let (sender, incoming) = mpsc::channel(1);
@@ -106,13 +111,14 @@ impl Peers {
         if !peer.is_older_binary || envelope.incarnation.is_some() {
             return Ok(RequestFraming::WithEnvelope(Box::new(envelope)));
         }
-        // without envelopes, the responding process cannot be identified
+        // Clear the peer's recorded disk and address, because responses from an older binary do not identify the
+        // responding process.
         (peer.accepted_disk, peer.responding_address) = (None, None);
         Ok(RequestFraming::WithoutEnvelope)
     }
 
-    /// Records that a node's handshake shows a binary without envelope support. Returns false if such a binary can no
-    /// longer be a member.
+    /// Records that `node` runs a binary older than protocol 6. Returns false if the cluster already has an
+    /// incarnation, and therefore no longer accepts older binaries.
     pub(super) fn record_older_binary(&self, node: NodeId) -> bool {
         let mut state = self.state();
         let may_be_member = self.incarnation_in(&state).is_none();
@@ -120,7 +126,7 @@ impl Peers {
         may_be_member
     }
 
-    /// Checks the envelope of a response, and returns the message inside.
+    /// Checks a response's envelope (identity header), and returns the message without it.
     fn open_response(
         &self,
         node: NodeId,
@@ -155,7 +161,8 @@ impl Peers {
         };
         match transport.call_node(node, &address, method, envelope.seal(&body), timeout).await {
             Err(CallError::Refused { code, .. }) if ENVELOPE_UNSUPPORTED_CODES.contains(&code) => {
-                // only a handshake can show whether the older binary at that address is the expected node
+                // Start probing the peer, because only a handshake can show whether the older binary at that address is
+                // the expected node.
                 self.start_search(node, self.state().peers.entry(node).or_default(), address.clone(), None);
                 Err(CallError::Unreachable(format!(
                     "{address} cannot read the message: its binary is older than protocol 6"

@@ -1,4 +1,5 @@
-//! Undoes a removal that a stopped node has recorded by mistake. Peers still refuse a node that they have really removed.
+//! Clears a stopped node's mistaken record that it was removed from the cluster. Peers still refuse a node that really
+//! was removed.
 
 use std::path::Path;
 
@@ -16,7 +17,8 @@ use crate::data_dir::{LOG_DIRECTORY, data_owner, volume};
 /// Clears the removal that is recorded in a data directory. Returns the node id, and whether there was a removal to clear.
 ///
 /// # Errors
-/// If the node is running, its own ledger confirms the removal, or its disk was excluded as a copy: the other copy may have voted.
+/// Fails if the node is running or its own ledger confirms the removal. Also fails if the node was excluded for a
+/// rolled-back or cloned disk, because another copy of that disk may have voted.
 pub fn undo_removal(data_dir: &Path) -> anyhow::Result<(NodeId, bool)> {
     let (cluster, node) = data_owner(data_dir)?;
     let volume = volume(data_dir, &cluster, node);

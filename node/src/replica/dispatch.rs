@@ -1,4 +1,4 @@
-//! Passes each request of another node or validator to the part of the replica that serves it.
+//! Routes each request from another node or a validator to the replica component that serves it.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::peer_request::PeerRequest;
 use crate::{clocks, gateway, integrity, leadership, restore_guard};
 
 impl Replica {
-    /// Serves a message that was decoded as `request`, after checking its envelope.
+    /// Checks the sender of a peer's message, and dispatches the message according to its decoded `request`.
     pub(crate) fn serve(
         &self,
         method: Method,

@@ -1,4 +1,4 @@
-//! Reads that wait for the cluster: for a fresh enough state, or for the members' signatures.
+//! Reads that must wait until this replica is sufficiently up to date, or until the members have signed the result.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use super::Replica;
 pub enum Freshness {
     /// Read whatever this replica has applied.
     Local,
-    /// Read after this many transactions are applied.
+    /// Read once this replica has applied at least the given number of transactions.
     AtLeast(Sequence),
     /// Read everything that any node acknowledged before the read began.
     Linearizable,
@@ -30,7 +30,7 @@ pub enum FreshnessFault {
     /// The requested number of transactions was not applied in time.
     #[error("this node has applied {applied} transactions, not {wanted}")]
     Behind {
-        /// Transactions applied on this replica.
+        /// The number of transactions that this replica has applied.
         applied: Sequence,
         /// The number of transactions that the read has to reflect.
         wanted: Sequence,
@@ -44,7 +44,7 @@ impl Replica {
     /// Waits until reads on this replica are as fresh as requested.
     ///
     /// # Errors
-    /// If that cannot be confirmed in time.
+    /// Fails if the requested freshness is not reached or confirmed within `time_limit`.
     pub async fn await_freshness(&self, consistency: Freshness, time_limit: Duration) -> Result<(), FreshnessFault> {
         match consistency {
             Freshness::Local => Ok(()),
@@ -65,8 +65,8 @@ impl Replica {
         }
     }
 
-    /// The receipt of a transaction, against a head that at least this node signed. `None` if the transaction has no position in
-    /// the log, or no head covers it in time.
+    /// Returns a transaction's receipt, whose head is signed by at least this node. Returns `None` if the transaction
+    /// is not in the log, or if no signed head includes it within `time_limit`.
     ///
     /// # Errors
     /// If the state cannot be read.
@@ -89,7 +89,7 @@ impl Replica {
         self.0.heads.signed_policy(statement, sequence).await
     }
 
-    /// An asset's first description, at its log position, with the signatures of the members.
+    /// Collects the members' signatures over an asset's first committed description and its log position.
     pub(crate) async fn signed_description(
         &self,
         found: (ledger::Sequence, ledger::AssetDescription),

@@ -40,7 +40,7 @@ pub struct ReplicaDependencies {
     pub entropy: Arc<dyn Entropy>,
     /// The storage of the Raft log.
     pub log: Arc<dyn LogEngine>,
-    /// The volume of the ledger's tables, with what is known about corruption on it.
+    /// The storage volume for the ledger's tables, and the record of any corruption found on it.
     pub integrity: Integrity,
 }
 
@@ -52,10 +52,11 @@ impl ReplicaDependencies {
 }
 
 impl Replica {
-    /// Starts a replica from its disks, after repairing its tables if that is due. Its tasks join the caller's task group.
+    /// Starts a replica from its stored data, first repairing its tables if necessary. The replica's tasks join the
+    /// caller's task group.
     ///
     /// # Errors
-    /// If the stored data does not allow the start; the message says what to do.
+    /// Fails if the replica cannot start from its stored data. The error message describes the remedy.
     #[compiled_once]
     pub async fn start(options: ReplicaOptions, supplied: ReplicaDependencies) -> Result<Self, ReplicaFault> {
         let (kv, state) = integrity::open_state(&options, &supplied.for_repair()).await?;
@@ -212,7 +213,8 @@ impl Replica {
     }
 }
 
-/// Wraps a query about corruption for a module that `integrity` imports, and that therefore cannot import [`Integrity`].
+/// Wraps an [`Integrity`] query in a closure, for modules that cannot import [`Integrity`] without a circular
+/// dependency.
 fn bind_query(integrity: Integrity, query: fn(&Integrity) -> bool) -> Box<dyn Fn() -> bool + Send + Sync> {
     Box::new(move || query(&integrity))
 }

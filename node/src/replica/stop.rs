@@ -12,7 +12,7 @@ use crate::peers::Exclusion;
 impl Replica {
     /// Waits until the replica cannot continue. Pass the reason to [`crate::integrity::Integrity::restarts_for_repair`].
     pub async fn wait_for_failure(&self) -> StopReason {
-        // cancelling a branch loses nothing
+        // All branches are cancel-safe, because they only wait on watch channels.
         tokio::select! {
             Some(message) = wait_for_some(self.peers().watch_exit_reason()) => match self.peers().exclusion() {
                 Some(_) => StopReason::Excluded(message),

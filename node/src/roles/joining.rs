@@ -1,4 +1,4 @@
-//! A node's first start: which cluster it belongs to, and whether it may vote there.
+//! Decides at a node's first start whether it forms or joins a cluster, and whether it may safely vote.
 //!
 //! The founding member with the lowest node id forms the cluster, once all founding members have responded and none
 //! belongs to a cluster yet. A majority is not enough: a cluster that has since grown may have lost most of its
@@ -27,7 +27,7 @@ use crate::handshake::{Handshake, StartupStage, request_handshake};
 use crate::replica::Replica;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Rounds between two log messages about missing members: about ten seconds.
+/// The number of polls between warnings about missing members, which amounts to about ten seconds.
 const ROUNDS_PER_WARNING: u32 = 100;
 
 /// The cluster that a node is configured for.
@@ -44,12 +44,12 @@ enum JoinDecision {
     NoCluster,
     /// A cluster exists. `is_registered` says whether this node is registered in it.
     Cluster { is_registered: bool },
-    /// Too few members gave a conclusive response. The set contains the members that did not.
+    /// Too few members gave a conclusive response. The value lists the members whose response is still needed.
     Inconclusive(BTreeSet<u64>),
 }
 
 impl ConfiguredCluster {
-    /// Returns when a node with an empty disk may take part.
+    /// Waits until the other members confirm that this node, whose disk is empty, may safely join or form the cluster.
     ///
     /// # Errors
     /// If this node lost its disk, or a member belongs to another cluster.
@@ -72,7 +72,8 @@ impl ConfiguredCluster {
         }
     }
 
-    /// Forms the cluster if none exists and this node is the one to form it. Returns true if it did.
+    /// Forms the cluster if none exists and this node has the lowest id in the member list. Returns whether this call
+    /// formed the cluster.
     ///
     /// # Errors
     /// If a member belongs to another cluster.
@@ -125,11 +126,12 @@ impl ConfiguredCluster {
                 continue;
             };
             if found == self.node {
-                // this node has the address of the member that it replaces
+                // Treat the listed member as missing, because this node has replaced it and taken over its address.
                 missing.insert(*node);
                 continue;
             }
-            // members may have exchanged their addresses since the list was written, and any of them knows the cluster
+            // Accept a response from any existing member, because members may have swapped addresses since `--members`
+            // was written.
             let is_member = matches!(stage, StartupStage::Opening | StartupStage::Member { .. });
             if (found != *node && !is_member && is_listed) || ledger != self.cluster {
                 bail!("--members lists node {node} at {address}, but node {found} of ledger {ledger} responded there");
@@ -149,7 +151,8 @@ impl ConfiguredCluster {
         Ok(match is_registered {
             Some(is_registered) => JoinDecision::Cluster { is_registered },
             None if !missing.is_empty() || !is_listed => JoinDecision::Inconclusive(missing),
-            // the founder may need this node for its first majority
+            // Join a newly formed cluster without confirmation, because the founding node may need this node for its
+            // first majority.
             None if founded => JoinDecision::Cluster { is_registered: false },
             None => JoinDecision::NoCluster,
         })
@@ -214,10 +217,11 @@ mod tests {
     #[tokio::test]
     async fn handshakes_decide_whether_a_node_with_an_empty_disk_may_join() {
         let table = [
-            // the node is one of the founding members, 1 to 3
+            // In these rows, the empty node is one of the founding members, nodes 1 to 3.
             (3, "fresh fresh", "no cluster"),
             (3, "outside fresh", "no cluster"),
-            // the cluster may have grown to five and lost two disks
+            // Two empty nodes must not form a new cluster, because an existing cluster may have grown to five nodes and
+            // lost two disks.
             (3, "outside opening", "unclear"),
             (3, "fresh opening", "unclear"),
             (3, "outside silent", "unclear"),
@@ -231,12 +235,13 @@ mod tests {
             (3, "knows silent", "lost its disk"),
             (3, "sure knows", "lost its disk"),
             (3, "knows sure", "lost its disk"),
-            // a silent member may know the node
+            // A lagging member's view is inconclusive, because an unresponsive member may have seen the node's
+            // registration.
             (3, "lags silent", "unclear"),
             (3, "lags fresh", "unclear"),
             (3, "lags outside", "unclear"),
             (3, "founded lags", "unclear"),
-            // a node that joins later
+            // In these rows, the empty node (4) is not a founding member.
             (4, "fresh fresh fresh", "unclear"),
             (4, "founded outside outside", "unclear"),
             (4, "lags lags lags", "unclear"),

@@ -10,7 +10,7 @@ use tokio::net::TcpListener;
 
 use crate::grpc::PREFACE_BYTES;
 
-/// Sockets that are bound and not served yet.
+/// The gRPC and HTTP sockets, which are bound but not yet serving requests.
 #[derive(Debug)]
 pub(super) struct Listeners {
     pub(super) grpc: TcpListener,
@@ -26,7 +26,7 @@ impl Listeners {
         Ok((self.grpc.local_addr()?, self.http.local_addr()?))
     }
 
-    /// New handles for the same sockets. The ports stay open until all handles are dropped.
+    /// Returns new handles for the same sockets. The ports stay open until all handles are dropped.
     pub(super) fn duplicate(&self) -> std::io::Result<Self> {
         let duplicate = |listener: &TcpListener| TcpListener::from_std(listener.as_fd().try_clone_to_owned()?.into());
         Ok(Self { grpc: duplicate(&self.grpc)?, http: duplicate(&self.http)? })

@@ -47,9 +47,10 @@ const _: () = assert!(
 );
 /// How long a stopping node waits for its log and its database to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a starting node waits for the names of its members to resolve: enough for two silent name servers.
+/// How long a starting node waits for the members' host names to resolve. The timeout allows for two unresponsive DNS
+/// servers.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(12);
-/// Heartbeats per election timeout, so that a few lost ones do not start an election.
+/// The number of heartbeats per election timeout, chosen so that a few lost heartbeats do not start an election.
 const HEARTBEATS_PER_ELECTION_TIMEOUT: u32 = 10;
 const OPEN_FAILED_MESSAGE: &str = "the node's data cannot be opened";
 
@@ -61,7 +62,8 @@ pub struct RunningNode {
     replica: Replica,
 }
 
-/// The parts of a node that outlive a restart of its replica for a repair. The ports stay open, so that no probe fails.
+/// The node's resources that survive when its replica restarts for a repair. They include the listening sockets, so
+/// that health probes keep working.
 #[derive(Debug)]
 struct NodeHost {
     config: NodeConfig,
@@ -76,7 +78,7 @@ struct NodeHost {
     integrity: Integrity,
 }
 
-/// The servers and tasks of one start of the replica.
+/// The servers and background tasks that are created each time the replica starts.
 #[derive(Debug)]
 struct ReplicaRun {
     api: Api,
@@ -90,7 +92,8 @@ impl RunningNode {
     /// wait for the other members first.
     ///
     /// # Errors
-    /// If the configuration, the disk or the cluster does not allow the start; the message says what to do.
+    /// Fails if the configuration, the stored data or the cluster prevents the node from starting. The error message
+    /// describes the remedy.
     #[compiled_once]
     pub async fn start(config: NodeConfig) -> anyhow::Result<Self> {
         Self::start_with_delays(config, None).await
@@ -99,22 +102,22 @@ impl RunningNode {
     /// Starts a node that delays submissions, for benchmarks.
     ///
     /// # Errors
-    /// As [`Self::start`].
+    /// Fails for the same reasons as [`Self::start`].
     #[compiled_once]
     pub async fn start_with_delays(
         config: NodeConfig,
         delays: Option<Arc<dyn SubmissionDelays>>,
     ) -> anyhow::Result<Self> {
         let gateway = GatewayOptions { delays, ..gateway_options(&config) };
-        // boxed, because this future is large and would make every caller's as large
+        // Box this large future, so that it does not inflate every caller's future.
         Box::pin(async { NodeHost::new(config, gateway).await?.start(None).await }).await
     }
 
-    /// Restarts the replica to repair its tables, waiting indefinitely for a source. Call this method if
-    /// [`Integrity::restarts_for_repair`] returns true.
+    /// Restarts the replica to repair its tables, waiting indefinitely for a peer with intact tables. Call this method
+    /// if [`Integrity::restarts_for_repair`] returns true.
     ///
     /// # Errors
-    /// As [`Self::start`], or if the tables cannot be repaired.
+    /// Fails if the tables cannot be repaired, or for the same reasons as [`Self::start`].
     #[compiled_once]
     pub async fn restart_for_repair(self) -> anyhow::Result<Self> {
         self.drain_and_stop_replica().await;
@@ -133,7 +136,7 @@ impl RunningNode {
         &self.replica
     }
 
-    /// The interface behind the node's servers.
+    /// Returns the API that the node's gRPC and HTTP servers expose.
     pub const fn api(&self) -> &Api {
         &self.run.api
     }
@@ -242,7 +245,8 @@ impl NodeHost {
         let (config, api) = (&self.config, &run.api);
         let (transport, cluster) = (GrpcTransport::new(api.channels().clone()), self.info.identity.cluster);
         let configured = ConfiguredCluster { node: config.id, cluster, members: config.members.clone() };
-        // the checks for rolled-back disks and parallel restores wait only briefly for the members
+        // Resolve the members' host names in advance, because the checks for rolled-back disks and competing restores
+        // wait only briefly for responses.
         let lookups = config.members.as_map().values().map(|address| tls::prefetch(address.as_str()));
         drop(timeout(LOOKUP_TIMEOUT, join_all(lookups.collect::<Vec<_>>())).await);
         if self.info.started_empty {
@@ -277,7 +281,8 @@ impl NodeHost {
             replica.shutdown().await;
             anyhow::bail!("the ledger is private, and needs TLS: set --tls-ca, --tls-certificate and --tls-key");
         }
-        // otherwise a restarted member would briefly tell clients and peers that it has no cluster
+        // Wait for the stored membership to load, so that a restarted member does not briefly report that it has no
+        // cluster.
         replica.sequencer().wait_for_stored_members().await;
         let files = StartupFiles {
             log: run.log.clone(),
@@ -299,7 +304,7 @@ impl NodeHost {
 }
 
 impl ReplicaRun {
-    /// Ends the servers and the tasks, and waits until the log and the tables are closed.
+    /// Stops the servers and tasks, and waits until the log and the tables are closed.
     async fn close(self, integrity: &Integrity) {
         let Self { api, servers, tasks, log } = self;
         servers.stop();
@@ -349,8 +354,8 @@ fn is_fresh(data_dir: &Path) -> anyhow::Result<bool> {
 
 fn replica_options(config: &NodeConfig, gateway: GatewayOptions, info: &NodeInfo, key: SigningKey) -> ReplicaOptions {
     let mut sequencer = sequencer_options(config);
-    // randomise the threshold, because all logs grow at the same rate and simultaneous snapshots would slow every
-    // replica at once
+    // Randomise the log size that triggers a snapshot. All logs grow at the same rate, and simultaneous snapshots would
+    // slow every replica at once.
     sequencer.log_bytes_max -= seams::next_u64(&OsEntropy) % (sequencer.log_bytes_max / 4).max(1);
     let first_election_grace = sequencer.election_timeout_max * 2;
     let options = ReplicaOptions {

@@ -27,10 +27,10 @@ pub struct RunningValidator {
 }
 
 impl RunningValidator {
-    /// Starts a validator. It serves when this returns.
+    /// Starts a validator, and returns once it is serving requests.
     ///
     /// # Errors
-    /// If the configuration does not allow the start; the message says what to do.
+    /// Fails if the validator cannot start with this configuration. The error message describes the remedy.
     #[compiled_once]
     pub async fn start(config: ValidatorConfig) -> anyhow::Result<Self> {
         let key_file = KeyFile {
@@ -96,7 +96,7 @@ impl RunningValidator {
         &self.service
     }
 
-    /// Stops the validator: ends its announcements and running calls.
+    /// Stops the validator, cancelling its announcements to the nodes and its calls in flight.
     #[compiled_once]
     pub async fn stop(self) {
         self.tasks.abort_all();

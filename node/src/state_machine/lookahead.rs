@@ -1,6 +1,8 @@
-//! Prepares upcoming entries on worker threads, while they are replicated and earlier ones are applied.
+//! Decodes and checks upcoming log entries on worker threads, in parallel with their replication and with the
+//! application of earlier entries.
 //!
-//! The applying thread never waits for a worker that has not started: it prepares such an entry itself.
+//! If no worker has started on an entry by the time it is applied, the applying thread prepares the entry itself
+//! instead of waiting.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, MutexGuard};
@@ -16,8 +18,8 @@ use super::with_threads;
 
 /// The maximum number of entries that are prepared in advance, which also limits the number of workers.
 pub(super) const ENTRIES_MAX: usize = 16;
-/// The total size of scheduled entries at which no more are added. Decoded entries take up to twenty times as much
-/// memory.
+/// The limit on the total encoded size of the entries that are prepared in advance. Decoded entries take up to twenty
+/// times as much memory.
 const BYTES_MAX: usize = 4 << 20;
 /// The maximum number of applied bundles that wait for a worker to free them. The applying thread frees any further
 /// bundles itself.
@@ -29,7 +31,7 @@ pub(super) struct Lookahead {
     /// Entries up to this size are prepared inline, which costs less than waking a worker.
     pub(super) inline_bytes_max: usize,
     upcoming: Mutex<BTreeMap<u64, Arc<UpcomingEntry>>>,
-    /// The last applied bundles, which the next worker frees.
+    /// Recently applied bundles. The next worker deallocates them, to save time on the applying thread.
     bundles_to_free: Mutex<Vec<DecodedBundle>>,
 }
 
@@ -56,7 +58,8 @@ impl Lookahead {
         })
     }
 
-    /// Starts a worker for an entry, if there is room. Earlier entries displace later ones.
+    /// Schedules a log entry for preparation on a worker thread. If the queue is full, entries with a higher index are
+    /// evicted to make room.
     pub(super) fn schedule(self: &Arc<Self>, index: u64, bytes: &Bytes) {
         let mut upcoming = self.upcoming.lock();
         if bytes.len() <= self.inline_bytes_max || upcoming.contains_key(&index) {

@@ -24,7 +24,7 @@ pub(super) struct Cosigners {
     pub(super) trusted: BTreeMap<NodeId, Option<Party>>,
     /// The nodes that responded and reported a governed ledger, whether or not they are trusted.
     pub(super) reachable: BTreeMap<NodeId, Address>,
-    /// The reachable nodes that stay behind or ahead of the leader, and so cannot co-sign.
+    /// The reachable nodes that cannot co-sign, because their applied index persistently differs from the leader's.
     pub(super) out_of_sync: BTreeSet<NodeId>,
 }
 
@@ -42,8 +42,8 @@ impl Fetcher {
         untried.extend(
             goal.members.all().filter(|(node, _)| *node != local_id).map(|(node, address)| (node, address.clone())),
         );
-        // every address in --members may be out of date, so also try the address that the leader advertises, which
-        // grants it no trust
+        // Also try the leader's advertised address, because every address in `--members` may be out of date. Using that
+        // address does not make the leader trusted.
         untried.extend(self.peers.claimed_address_of(goal.supplier).map(|address| (goal.supplier, address)));
         let (mut tried, mut reachable, mut hint_rounds) = (BTreeSet::<(NodeId, Address)>::new(), BTreeMap::new(), 0);
         loop {
@@ -69,7 +69,8 @@ impl Fetcher {
             if status.changes == before.changes {
                 hint_rounds += 1;
                 if untried.is_empty() {
-                    // members may have exchanged their addresses since --members was written
+                    // Try each missing node at every known address, because members may have swapped addresses since
+                    // `--members` was written.
                     let sought = trusted.keys().copied().chain([goal.supplier]).filter(is_sought);
                     let guesses = sought.flat_map(|node| tried.iter().map(move |(_, address)| (node, address.clone())));
                     let needs_more = !reachable.contains_key(&goal.supplier) || reachable.len() < COSIGNERS_MIN;

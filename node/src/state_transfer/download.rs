@@ -1,4 +1,4 @@
-//! Downloads the rows of a located state, and verifies each chunk against the hashes that its sources have signed.
+//! Downloads a trusted ledger state from the peers, and verifies each chunk against the hashes that they signed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ const CHUNK_ATTEMPTS_MAX: usize = 10;
 /// An upper bound on the size of a chunk, which holds up to 2 MiB plus one batch.
 const CHUNK_BYTES_MAX: u64 = 1 << 30;
 
-/// Why a state was not downloaded.
+/// The reason why downloading the ledger state failed.
 #[derive(Debug)]
 pub(crate) enum FetchFault {
     /// The sources did not send a usable state. Another attempt may succeed.
@@ -38,7 +38,8 @@ impl From<StateFault> for FetchFault {
 }
 
 impl Fetcher {
-    /// Builds new tables beside those of `state`. Returns their position and the tables, ready to be installed.
+    /// Downloads the ledger state into new tables, leaving the current tables of `state` unchanged. Returns the new
+    /// tables, ready to install, and their applied position.
     pub(crate) async fn download(
         &self,
         located: &LocatedState,
@@ -106,8 +107,8 @@ impl Fetcher {
         Ok(import)
     }
 
-    /// Fetches and verifies the chunk list of a state part. The source that responds first is assumed to be the
-    /// nearest, and is moved to the front of `sources`.
+    /// Fetches and verifies the list of chunks for one section of the exported state. The source that responds first is
+    /// assumed to be the nearest, and is moved to the front of `sources`.
     async fn fetch_chunk_list(
         &self,
         sources: &mut [(NodeId, Address)],

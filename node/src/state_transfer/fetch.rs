@@ -18,39 +18,39 @@ use super::messages::{SignedStateHashes, StateRequest, StateResponse};
 use crate::peers::Peers;
 use crate::replica_options::ReplicaOptions;
 
-/// The initial pause between attempts, which doubles after each attempt.
+/// The initial pause between attempts to fetch the ledger state. It doubles after each attempt.
 pub(super) const PAUSE_MIN: Duration = Duration::from_millis(50);
-/// The maximum pause between attempts.
+/// The maximum pause between attempts to fetch the ledger state.
 pub(super) const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// How long an attempt waits for members that are hashing, before it looks for members again.
+/// How long a fetch attempt waits for the members to hash their state exports, before it searches for co-signers again.
 const HASHING_WAIT: Duration = Duration::from_secs(5);
-/// How long to wait for a member's [`AppliedIndexGap`] to close. The gap may persist if the member needs a state
-/// itself, or if closing it takes a commit that needs this node.
+/// How long to wait for a member and the leader to reach the same applied index. They may never do so if the member
+/// also needs a state transfer, or if no entry can commit without this node.
 const GAP_WAIT: Duration = Duration::from_secs(3);
-/// Time between two log lines about a wait or a transfer.
+/// The interval between log messages about a pending or running state transfer.
 pub(super) const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The hash of each state part to download, and the nodes that have that part.
+/// Maps each section of the exported state to its hash and the nodes that can serve it.
 type FetchPlan = BTreeMap<StatePart, (Hash, Vec<NodeId>)>;
 
-/// Fetches a state from the peers. It needs neither Raft nor readable tables, so a repair uses it too.
+/// Fetches the ledger state from the peers. It needs neither Raft nor readable tables, so table repair also uses it.
 pub(crate) struct Fetcher {
     cluster: ClusterId,
     accepted_state: Option<Hash>,
     expects_governors: bool,
     pub(super) peers: Peers,
     pub(super) compute: Arc<dyn Compute>,
-    /// Why this node does not have the state yet.
+    /// A message for the operator that describes the download's progress, or the condition that blocks it.
     pub(super) activity: Mutex<Option<String>>,
 }
 
-/// The state that a node needs.
+/// The parameters of a state fetch: the node to ask, and how recent the state must be.
 pub(crate) struct FetchGoal {
-    /// The node that is asked to export the state. This module calls it the leader, although it may be a follower
-    /// during a repair.
+    /// The node that is asked to export the state. This is normally the leader, but may be a follower during a repair.
+    /// Parameters named `leader` in this module refer to this node.
     pub(crate) supplier: NodeId,
     pub(crate) is_leader: bool,
-    /// The state has to include this log entry.
+    /// The index of a log entry that the fetched state must include.
     pub(crate) index_min: u64,
     /// Possible addresses of the members. Being listed here does not make a node trusted.
     pub(crate) members: Members,
@@ -97,9 +97,10 @@ pub(crate) struct FetchProgress {
     /// The number of attempts to fetch from a single supplier, excluding attempts that only waited for its hashes.
     attempts: usize,
     is_hashing: bool,
-    /// The lowest acceptable log index, which is raised to skip exports that too few members have.
+    /// The lowest log index of a state export that this node will accept. It is raised to skip an export that too few
+    /// members can co-sign.
     index_min: u64,
-    /// The members that applied entries beyond the last export's index without creating that export.
+    /// The members that cannot co-sign the last state export, because they applied later entries without creating it.
     members_past_export: BTreeSet<NodeId>,
     gaps: BTreeMap<NodeId, AppliedIndexGap>,
 }
@@ -110,8 +111,8 @@ pub(crate) struct FetchProgress {
 struct AppliedIndexGap {
     /// The log index that either the member or the leader has not reached.
     index: u64,
-    /// Whether the member is ahead of the leader. It may know of an earlier leader's commits, which the current leader
-    /// learns of only by committing an entry.
+    /// Whether the member has applied more entries than the leader. This can happen after an election, because a new
+    /// leader learns of its predecessor's last commits only once it commits an entry itself.
     is_ahead: bool,
     since: Instant,
 }
@@ -121,7 +122,7 @@ impl FetchProgress {
         self.attempts
     }
 
-    /// Whether an attempt since the last call ended only because members were still hashing.
+    /// Returns whether the last fetch attempt ended while members were still hashing their state, and resets that flag.
     pub(crate) fn take_is_hashing(&mut self) -> bool {
         std::mem::take(&mut self.is_hashing)
     }
@@ -170,13 +171,13 @@ impl Fetcher {
             || self.peers.applied().governance.settings.has_governors()
     }
 
-    /// The progress of the download, if it has changed since the last call.
+    /// Takes the latest message about the download's progress. Returns `None` if there is no new message.
     pub(crate) fn take_activity(&self) -> Option<String> {
         self.activity.lock().take()
     }
 
-    /// Locates a state that two members have co-signed, or that the operator has accepted. The error describes the
-    /// obstacle.
+    /// Finds a state that two members have co-signed, or that the operator has accepted. The error explains why no such
+    /// state is available yet.
     pub(crate) async fn locate_cosigned(
         &self,
         goal: &FetchGoal,
@@ -215,7 +216,8 @@ impl Fetcher {
         Ok(LocatedState { index, plan, addresses: cosigners.reachable })
     }
 
-    /// Locates the supplier's own state. Without governors, one member is trusted, as it is when it sends a snapshot.
+    /// Finds a downloadable state on `goal.supplier` alone, without co-signers. On a ledger without governors, one
+    /// member is trusted, just as for a Raft snapshot.
     pub(crate) async fn locate_at_supplier(
         &self,
         goal: &FetchGoal,
@@ -237,7 +239,8 @@ impl Fetcher {
         Ok(LocatedState { index, plan: poll.leader_plan(node).ok_or_else(no_export)?, addresses: cosigners.reachable })
     }
 
-    /// Polls until there is a plan, no member is hashing, or [`HASHING_WAIT`] has passed.
+    /// Polls the members for their signed state hashes until `decide` returns a download plan, no member is still
+    /// hashing, or [`HASHING_WAIT`] has elapsed.
     async fn poll_while_hashing(
         &self,
         cosigners: &Cosigners,
@@ -256,7 +259,8 @@ impl Fetcher {
         }
     }
 
-    /// Returns the members whose gap has lasted for [`GAP_WAIT`], and removes the gaps that have closed.
+    /// Returns the members whose applied index has differed from the leader's for at least [`GAP_WAIT`], and stops
+    /// tracking members that are back in sync.
     async fn stuck_members(
         &self,
         cosigners: &Cosigners,
@@ -314,8 +318,8 @@ impl SignaturePoll {
         }
     }
 
-    /// Returns a plan for the state parts that enough members have co-signed. Only index parts may be left out, and
-    /// only once no member is still hashing.
+    /// Returns a download plan if enough members have co-signed the state. Secondary indexes without enough signatures
+    /// are omitted from the plan, but only once all members have finished hashing.
     fn cosigned_plan(&self) -> Option<FetchPlan> {
         let agreed = |part: StatePart| {
             let mut nodes: BTreeMap<Hash, Vec<NodeId>> = BTreeMap::new();
@@ -335,7 +339,8 @@ impl SignaturePoll {
         StatePart::ALL.iter().all(is_settled).then_some(plan)
     }
 
-    /// Returns a plan for the leader's whole state, if its ledger hash is the hash that the operator has accepted.
+    /// Returns a plan to download the leader's whole state, if its ledger hash equals the hash that the operator has
+    /// accepted.
     fn accepted_plan(&self, leader: NodeId, accepted: Hash) -> Option<FetchPlan> {
         self.leader_plan(leader).filter(|plan| plan.get(&StatePart::Ledger).is_some_and(|(hash, _)| *hash == accepted))
     }

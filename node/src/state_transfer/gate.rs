@@ -1,8 +1,8 @@
-//! Decides which of the leader's messages reach Raft.
+//! Withholds the leader's snapshots and first log entries from Raft when this node needs a co-signed state instead.
 //!
-//! A node checks every entry against its state, so only messages that would establish that state are deferred: a
-//! snapshot, or the first entries of a log, which precede any governors. Nothing is deferred on a ledger without
-//! governors.
+//! A node verifies every log entry against its existing state, so only messages that would create that state need
+//! deferring. These are snapshots, and the first log entries, which predate the appointment of governors. Nothing is
+//! deferred on a ledger without governors.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,14 +20,14 @@ use super::StateTransfer;
 use super::messages::{GOVERNED_QUERY, STATE_TRANSFER_PREFIX, StateResponse};
 use crate::handshake::HANDSHAKE_TIMEOUT;
 
-/// How long the result is cached if no member reports governors.
+/// How long this node caches the members' response that the ledger has no governors.
 const UNGOVERNED_CACHE_DURATION: Duration = Duration::from_secs(5);
 
 impl StateTransfer {
     /// Admits a Raft call, or defers it if it offers a state that must be co-signed first.
     pub(crate) async fn admit(self: &Arc<Self>, method: Method, body: &Bytes) -> Result<(), CallError> {
         let offer = if method == Method::RaftSnapshotChunk {
-            // the snapshot transfer may have begun before the ledger had governors
+            // Also refuse the remaining chunks of a snapshot whose transfer began before the ledger had governors.
             if StateOffer::continues_transfer(body)
                 && self.has_governors()
                 && !is_injected(InjectedBug::SnapshotNotCosigned)
@@ -58,7 +58,7 @@ impl StateTransfer {
         if self.dependencies.sequencer.needs_offer(&offer) {
             self.deferred_offer.send_replace(Some(offer));
         }
-        // pause, because the leader reopens a closed stream immediately
+        // Pause before closing the stream, because the leader reopens it immediately.
         tokio::time::sleep(super::fetch::PAUSE_MIN).await;
         None
     }
@@ -86,7 +86,8 @@ impl StateTransfer {
         self.dependencies.peers.log_end() == 0 && self.dependencies.sequencer.watch_applied().borrow().is_none()
     }
 
-    /// Whether this node knows of governors, or any member that it trusts reports some.
+    /// Whether this node accepts only a co-signed state, which is the case if this node or any trusted member knows
+    /// that the ledger has governors.
     async fn requires_cosigned_state(self: &Arc<Self>) -> bool {
         let dependencies = &self.dependencies;
         if dependencies.state.protocol_newest() < Protocol::GOVERNORS || is_injected(InjectedBug::SnapshotNotCosigned) {
@@ -95,7 +96,8 @@ impl StateTransfer {
         if self.has_governors() || self.dependencies.fetcher.is_ledger_governed() {
             return true;
         }
-        // query in a separate task, because the caller may time out before the call to an unresponsive member does
+        // Query the members in a separate task, so that the query finishes even if the caller times out while a member
+        // is unresponsive.
         let state_transfer = Arc::clone(self);
         let query = seams::tasks::spawn(async move {
             let mut cache = state_transfer.governance_query_cache.lock().await;

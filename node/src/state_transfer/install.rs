@@ -1,4 +1,5 @@
-//! Installs a fetched state in a running replica, in place of a deferred offer.
+//! Installs a co-signed state in a running replica, instead of the snapshot or first log entries that the leader tried
+//! to send.
 
 use std::sync::Arc;
 
@@ -9,7 +10,8 @@ use super::fetch::{PAUSE_MAX, PAUSE_MIN, REPORT_INTERVAL};
 use super::{FetchFault, FetchGoal, FetchProgress, StateTransfer, StateTransferDependencies};
 
 impl StateTransfer {
-    /// Fetches and installs a co-signed state whenever an offer from the leader is deferred. Never returns.
+    /// Fetches and installs a co-signed state whenever this node defers a snapshot or the first log entries from the
+    /// leader. Never returns.
     pub(super) async fn fetch_when_offered(self: Arc<Self>) {
         let mut offers = self.deferred_offer.subscribe();
         while offers.changed().await.is_ok() {

@@ -17,10 +17,11 @@ use crate::message_prefix::MessagePrefix;
 
 pub(crate) const STATE_TRANSFER_PREFIX: MessagePrefix = MessagePrefix(b"\xffvouch\xff\x01");
 pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
-/// The maximum number of a chunk's bytes in one response.
+/// The maximum number of bytes of a state chunk that one response carries.
 pub(super) const PIECE_BYTES: usize = 4 << 20;
-/// Asks whether a node's ledger has governors. The request has no envelope, because a fake leader could make an empty
-/// node's envelope invalid.
+/// The request that asks whether a node's ledger has governors. It is sent without an envelope (identity header).
+/// Otherwise a fake leader could give an empty node a false cluster identity, and the real members would refuse the
+/// request.
 pub const GOVERNED_QUERY: &[u8] = b"\xffgoverned?\x01";
 
 #[derive(Debug, Clone, Copy, BorshSerialize, BorshDeserialize)]
@@ -33,7 +34,7 @@ pub(crate) enum StateRequest {
     CommonCopy {
         index_min: u64,
     },
-    /// Asks the leader to export the snapshot that it offers.
+    /// Asks the leader to export the state in the Raft snapshot that it tried to send.
     OwnCopy,
     SignedHashes {
         index: u64,
@@ -103,7 +104,8 @@ impl StateRequest {
     const fn timeout(self) -> Duration {
         match self {
             Self::Members { .. } | Self::SignedHashes { .. } => crate::handshake::HANDSHAKE_TIMEOUT,
-            // a lost call delays the node for this long; a slower export continues, and the next call finds it
+            // This timeout limits the delay caused by a lost call. An export that takes longer continues, and a later
+            // call finds it.
             Self::CommonCopy { .. }
             | Self::OwnCopy
             | Self::CurrentCopy { .. }

@@ -1,4 +1,4 @@
-//! Serves a peer that needs a state. An export is hashed only when a peer requests its signed hashes.
+//! Serves this node's ledger state to its peers. A state export is hashed only when a peer requests its signed hashes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,8 @@ use super::messages::{PIECE_BYTES, STATE_TRANSFER_PREFIX, SignedStateHashes, Sta
 const EXPORT_ENTRY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The minimum interval between entries that trigger a state export, each of which costs every member a flush.
 const EXPORT_INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// State exports are removed after between one and two of these periods without a request.
+/// The time without a request after which state exports are removed. The check runs at the same interval, so removal
+/// can take twice as long.
 const EXPORT_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl StateTransfer {
@@ -73,7 +74,8 @@ impl StateTransfer {
         Ok(Some(StateResponse::Members { addresses, changes }))
     }
 
-    /// Returns the newest export from which the log can continue, or has all members create a new export.
+    /// Returns the newest state export, at `index_min` or later, whose subsequent log entries are still retained. If
+    /// there is none, makes all members create a new export.
     async fn export_on_all_members(&self, index_min: u64) -> Result<Option<StateResponse>, StateFault> {
         let (sequencer, state) = (&self.dependencies.sequencer, &self.dependencies.state);
         let mut last_proposed_at = self.last_export_proposed_at.lock().await;
@@ -92,7 +94,9 @@ impl StateTransfer {
                 .await
                 .is_err()
             {
-                // if the log cannot advance without the requesting node, the members have all stopped at the same entry
+                // The entry that triggers the export did not commit, so export at the current position instead. If the
+                // cluster has no quorum without the requesting node, the other members are stopped at the same
+                // position.
                 self.with_state(LedgerState::mark_snapshot_point).await;
             }
             self.with_state(LedgerState::await_export).await?;

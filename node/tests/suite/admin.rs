@@ -21,7 +21,8 @@ async fn a_follower_forwards_membership_changes_to_the_leader() {
     let page = newcomer.holdings(&key(2).party(), None, 10, Consistency::Linearizable).await.unwrap();
     assert_eq!(page.outputs.len(), 1);
 
-    // the stopped learner has stored the whole log, but cannot confirm that it has applied the entries
+    // Promoting a stopped learner must fail. It has stored the whole log, but cannot confirm that it has applied the
+    // entries.
     cluster.stop_node(4).await;
     let silent = with_timeout(admin.promote(wire::NodeRequest { node: 4 })).await.unwrap_err();
     assert!(silent.message().contains("node 4 does not respond"), "{silent}");
@@ -34,7 +35,7 @@ async fn a_follower_forwards_membership_changes_to_the_leader() {
     // the leader is asked to remove itself, and transfers leadership first
     let (admin, mut status) = (cluster.admin_stub(1).await, cluster.node(1).replica().sequencer().watch_leadership());
     with_timeout(status.wait_for(|known| known.leader == Some(4))).await.unwrap();
-    // the new leader refuses until its followers have responded to it
+    // Retry the removal, because a new leader refuses membership changes until its followers have responded to it.
     eventually(|| async {
         let removed = admin.clone().remove(wire::NodeRequest { node: 4 }).await;
         removed.inspect_err(|status| assert!(!status.message().contains("leadership has moved"), "{status}")).ok()
@@ -64,7 +65,7 @@ async fn changes_that_endanger_the_cluster_are_refused_with_their_reason() {
     assert_eq!(kind(first.initialize(again).await.unwrap_err()), ProblemKind::AlreadyInitialized);
     let non_member = admin.promote(wire::NodeRequest { node: 9 }).await.unwrap_err();
     assert_eq!(kind(non_member), ProblemKind::MembershipUnsafe);
-    // no node runs at this address, so the cluster never gets its key
+    // Add a learner at an address where no node runs, so that the learner never registers its key.
     let member = wire::Member { node: 6, address: "127.0.0.1:1".to_owned(), ..Default::default() };
     with_timeout(admin.add_learner(wire::MemberRequest { member: Some(member) })).await.unwrap();
     let unknown = admin.promote(wire::NodeRequest { node: 6 }).await.unwrap_err();

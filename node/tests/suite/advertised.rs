@@ -1,4 +1,4 @@
-//! Nodes that advertise a new address while their old address still works.
+//! Tests nodes that advertise a new address while their old address still works.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -33,7 +33,7 @@ fn has_warning(cluster: &TestCluster, node: u64) -> bool {
 async fn a_new_address_is_a_warning_until_the_node_responds_there() {
     for size in [1, 3] {
         let (mut cluster, addresses) = (TestCluster::start_secured(size).await, free_addresses(3));
-        // all nodes move, so one of them moves as the leader
+        // Give every node a new address, so that the test also covers a change of the leader's address.
         for (node, address) in (1..=size).zip(&addresses) {
             restart(&mut cluster, node, Some(*address)).await;
         }
@@ -68,7 +68,7 @@ async fn a_member_does_not_move_to_another_process_with_its_id() {
     let (mut cluster, other) = (TestCluster::start(3).await, TestCluster::start(1).await);
     let wrong = TcpProxy::start(listening_address(&other, 1)).await;
     restart(&mut cluster, 1, Some(wrong.address())).await;
-    // each check of the address opens a connection
+    // Wait until the advertised address has been checked six times. Each check opens a connection.
     eventually(|| async { (wrong.accepted_count() >= 6).then_some(()) }).await;
     assert!(has_warning(&cluster, 1) && is_listed_at(&cluster, 1, listening_address(&cluster, 1)));
 }
@@ -78,14 +78,15 @@ async fn a_leader_does_not_confirm_its_own_unreachable_address() {
     let mut cluster = TestCluster::start(1).await;
     let dead_end = TcpListener::bind("127.0.0.1:0").await.unwrap();
     restart(&mut cluster, 1, Some(dead_end.local_addr().unwrap())).await;
-    // each check of the address opens a connection
+    // Wait until the advertised address has been checked six times. Each check opens a connection.
     for _ in 0..6 {
         drop(with_timeout(dead_end.accept()).await.unwrap());
     }
     assert!(has_warning(&cluster, 1) && is_listed_at(&cluster, 1, listening_address(&cluster, 1)));
 }
 
-/// Behind NAT, a node reaches itself only at an address that its peers cannot use.
+/// Models a leader behind NAT, which can reach itself only at a private address. That address must not replace the
+/// public one in the membership, because the leader's peers cannot use it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_does_not_move_to_an_address_that_only_it_has_reached() {
     let mut cluster = TestCluster::start(3).await;

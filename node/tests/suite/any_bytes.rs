@@ -28,7 +28,7 @@ fn identity() -> LedgerIdentity {
     LedgerIdentity { cluster: ClusterId::of_name("test"), group: 0 }
 }
 
-/// A valid transaction that would commit.
+/// Returns a valid, signed and encoded issuance transaction.
 fn transaction(nonce: u64) -> Bytes {
     let now = LogTime::from_unix_millis(SystemClock.unix_millis());
     let valid_until = now.plus_millis(3_600_000);

@@ -1,4 +1,4 @@
-//! Backups: taken from running nodes, refused if anything is wrong with them, and restored.
+//! Tests taking backups from running nodes, verifying and restoring them, and refusing corrupt backups.
 
 mod following;
 use std::collections::BTreeMap;
@@ -29,7 +29,7 @@ const TAKEN_AT: &str = "2026-11-23T10:00:00Z";
 
 fn no_progress(_done: u64, _total: u64) {}
 
-/// All parts of a node's backup.
+/// Requests a backup from `node` over gRPC, and returns all messages of the response stream.
 pub(crate) async fn fetch_backup_parts(cluster: &TestCluster, node: NodeId) -> Vec<wire::BackupPart> {
     let mut admin = cluster.admin_stub(node).await;
     let mut stream = with_timeout(admin.backup(wire::BackupRequest::default())).await.unwrap().into_inner();
@@ -128,7 +128,8 @@ fn edit_manifest(backup: &Path, change: impl FnOnce(&mut Value)) {
     fs::write(&path, manifest.to_string()).unwrap();
 }
 
-/// Replaces the head in the manifest, which stays consistent in itself.
+/// Applies `change` to the head in a backup's manifest. The manifest remains well-formed, but no longer matches the
+/// backed-up state.
 fn falsify_head(backup: &Path, change: impl FnOnce(Head) -> Head) {
     let path = backup.join("manifest.json");
     let manifest = BackupManifest::read(&fs::read(&path).unwrap()).unwrap();
@@ -137,7 +138,7 @@ fn falsify_head(backup: &Path, change: impl FnOnce(Head) -> Head) {
     fs::write(&path, falsified.to_json().to_string()).unwrap();
 }
 
-/// The largest file, which holds rows of a table.
+/// Returns the path of the backup's largest file, which contains table data.
 fn largest_file(backup: &Path) -> PathBuf {
     let files = fs::read_dir(backup.join("files")).unwrap().map(|entry| entry.unwrap().path());
     files.max_by_key(|path| fs::metadata(path).unwrap().len()).unwrap()
@@ -230,7 +231,7 @@ async fn a_used_directory_or_node_id_is_refused() {
     let again = restore(&backup, &successor(5, &data_dir), &no_progress).unwrap_err();
     assert_eq!(again.name(), "NotEmpty", "{again}");
 
-    // a restore that was killed before it finished
+    // Simulate an interrupted restore by creating the marker file that it would leave behind.
     let unfinished = directory.path().join("unfinished");
     fs::create_dir(&unfinished).unwrap();
     fs::write(unfinished.join("RESTORE.unfinished"), b"").unwrap();
@@ -314,7 +315,7 @@ async fn a_failed_write_and_a_locked_scratch_directory_are_reported() {
     commit_sample_transaction(&cluster.client()).await;
     let directory = tempfile::tempdir().unwrap();
     let sent = fetch_backup_parts(&cluster, 1).await;
-    // first a file that cannot be written, then a manifest that cannot be written
+    // Make two backups fail: the first while writing a data file, and the second while writing the manifest.
     let (files, manifest) = (directory.path().join("files-first"), directory.path().join("manifest-last"));
     let mut writer = BackupWriter::in_empty_directory(&files).unwrap();
     writer.write_part(sent[0].clone()).unwrap();
@@ -420,7 +421,7 @@ async fn a_restored_node_continues_the_ledger_alone_across_restarts() {
     with_timeout(cluster.client_of(follower).head(Consistency::AtLeast(known.size))).await.unwrap();
     let backup_dir = directory.path().join("backup");
     let manifest = write_backup(&backup_dir, fetch_backup_parts(&cluster, follower).await).unwrap();
-    // this transaction is lost with the old cluster
+    // Commit a transaction after the backup. The restored ledger must not contain it.
     let late = issue(&client, &key(1), key(2).party(), 1_000).await;
     commit(&client, &late).await;
     for node in 1..=3 {

@@ -35,7 +35,7 @@ fn party(seed: u8) -> Party {
     signing_key(seed).party()
 }
 
-/// Signs with the keys of these seeds, in ascending order of the keys.
+/// Signs `body` with the keys derived from `seeds`, and sets its signers to those keys in ascending order.
 fn signed(mut body: Body, seeds: &[u8]) -> Transaction {
     let keys: std::collections::BTreeMap<Party, SigningKey> =
         seeds.iter().map(|seed| (party(*seed), signing_key(*seed))).collect();
@@ -92,7 +92,7 @@ impl InvalidInputFixture {
         Contract::Position(Position { asset: self.asset(), owner: party(owner), quantity: Quantity::new(quantity) })
     }
 
-    /// A valid payment of everything that Alice holds to Bob.
+    /// Returns the movements of a valid payment in which Alice pays her whole balance to Bob.
     fn payment(&self) -> Movements {
         Movements {
             inputs: vec![self.spend(&self.position)],
@@ -123,14 +123,14 @@ impl InvalidInputFixture {
         })
     }
 
-    /// Alice's payment with a changed body.
+    /// Returns Alice's payment to Bob, signed after `change` has modified its body.
     fn payment_with_body(&self, change: impl FnOnce(&mut Body)) -> Transaction {
         let mut body = self.body(self.payment());
         change(&mut body);
         signed(body, &[ALICE])
     }
 
-    /// Alice's payment with changed movements.
+    /// Returns Alice's payment to Bob with `change` applied to its movements, signed by the keys derived from `seeds`.
     fn payment_with_movements(&self, seeds: &[u8], change: impl FnOnce(&mut Movements)) -> Transaction {
         let mut movements = self.payment();
         change(&mut movements);
@@ -281,7 +281,7 @@ impl InvalidInputFixture {
     }
 }
 
-/// The digest and the count of all unspent outputs, which no refused input may change.
+/// Returns the digest and size of the leader's UTXO set. Tests use them to check that invalid input changes nothing.
 async fn unspent_summary(cluster: &TestCluster) -> (UnspentDigest, u64) {
     let leader = cluster.leader().await;
     cluster.client_of(leader).head(Consistency::Linearizable).await.unwrap();
@@ -329,7 +329,8 @@ async fn invalid_transactions_get_their_error_code_over_grpc_and_http_and_change
         assert!(problem["advice"].is_string(), "{description}: {problem}");
         assert_eq!(unspent_summary(&cluster).await, before, "{description}");
     }
-    // the same transaction without a fault commits, so each row is refused only for its own fault
+    // Check that the unmodified payment commits, which shows that each case above failed only because of its own
+    // defect.
     let valid = fixture.payment_with_body(|body| body.nonce = 2).encode();
     let result = submit_over_grpc(&cluster, follower, vec![valid]).await.answers.unwrap();
     assert!(rejection_reason(&result[0].decision).is_none(), "{result:?}");
@@ -374,7 +375,7 @@ async fn an_oversized_message_is_refused_with_its_error_code() {
 async fn a_group_that_no_bundle_can_hold_is_refused_at_once() {
     let cluster = TestCluster::start(1).await;
     let before = unspent_summary(&cluster).await;
-    // each member is within its limit, but together they are larger than a bundle of 4 MiB
+    // Each transaction is within the size limit, but the group exceeds the bundle limit of 4 MiB.
     let members = vec![vec![0; 200 * 1024]; 30];
     let problem = submit_over_grpc(&cluster, 1, members).await.answers.unwrap_err();
     assert_eq!(problem.kind, ProblemKind::MessageTooLarge, "{problem}");
@@ -421,7 +422,7 @@ async fn concurrent_identical_submissions_get_the_same_response() {
 async fn a_client_skips_dead_addresses_and_is_refused_if_all_are_dead() {
     let cluster = TestCluster::start(3).await;
     let follower = cluster.address(cluster.follower().await);
-    // bound and closed again, so nothing listens there
+    // Bind a port and close it again, to get an address at which nothing listens.
     let dead = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     let client = Client::builder().endpoint(dead.clone()).endpoint(follower.as_str()).connect().unwrap();
     commit_sample_transaction(&client).await;

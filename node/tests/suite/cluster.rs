@@ -1,4 +1,4 @@
-//! Submissions, reads and receipts over gRPC.
+//! Tests submissions, reads and receipts over a cluster's gRPC API.
 
 use std::collections::BTreeSet;
 
@@ -88,7 +88,7 @@ async fn resubmission_is_idempotent_and_a_double_spend_names_the_first_spender()
     let Outcome::Rejected { rejection: Rejection::InputSpent { winner, .. }, record: Some(record) } = lost else {
         panic!("{lost:?}")
     };
-    // the gateway had already returned the outcomes of both earlier transactions, so the stamp cannot be lower
+    // Expect a stamp of 2, because the node had applied both earlier transactions when it received the double spend.
     assert_eq!((record.stamp, record.sequence), (Sequence::new(2), Sequence::new(2)));
     assert_eq!(winner, rivals[0].id());
 
@@ -212,7 +212,7 @@ async fn a_node_uses_a_validator_that_joins_and_continues_after_it_stops() {
     commit(&client, &issue(&client, &key(1), key(2).party(), 6).await).await;
 }
 
-/// The official Python and Java clients use the older version of reflection.
+/// Checks both gRPC reflection versions, because the official Python and Java gRPC clients still use `v1alpha`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn services_are_listed_to_clients_of_both_versions_of_reflection() {
     use tonic::transport::Channel;

@@ -78,7 +78,8 @@ async fn a_leader_is_not_ready_while_it_has_no_quorum() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disconnected_client_holds_its_permits_while_its_transactions_wait() {
     let mut cluster = TestCluster::start(3).await;
-    // Slow round trips add permits, up to the queue's size. This queue holds exactly the bulk and light lanes.
+    // Limit the queue to the initial admission permits: 768 for bulk traffic and 128 for light traffic. Otherwise slow
+    // round trips would add permits, up to the queue's size.
     for node in 1..=3 {
         cluster.stop_node(node).await;
         cluster.spawn_node_with(node, |config| config.queued_transactions_max = Some(768 + 128)).await;
@@ -100,7 +101,7 @@ async fn a_disconnected_client_holds_its_permits_while_its_transactions_wait() {
     };
     let api = cluster.node(leader).api().clone();
     let queued = || cluster.node(leader).replica().gateway().queued_transactions();
-    // the gateway accepts this many transactions at once
+    // The first 768 transactions use all the gateway's permits for bulk traffic, so it must refuse the rest.
     let (first, late) = prepared.split_at(768);
     let (first_request, submitter) = (request(first, 60_000), api.clone());
     let submitting = tokio::spawn(async move { submitter.submit(None, first_request, &Arrival::default()).await });
@@ -120,7 +121,7 @@ async fn a_lightly_loaded_submitter_prefers_the_leader_unless_disabled() {
     let clients =
         [true, true, false].map(|prefer| cluster.access(None).client().prefer_leader(prefer).connect().unwrap());
     let submitters = clients.each_ref().map(|client| Submitter::start(client, SubmitterOptions::default()));
-    // commits, and returns the node that made the bundle
+    // This closure commits a transaction through the given client, and returns the id of the node that bundled it.
     let gateway = async |cluster: &TestCluster, client_index: usize| {
         let bundles = |node| cluster.node(node).replica().gateway().metrics().bundles;
         let before = [1, 2, 3].map(|node| (node, bundles(node)));

@@ -52,7 +52,7 @@ async fn after_appointing_governors_an_operator_cannot_change_settings_alone() {
         assert_eq!(response.message, "governance change 1 is in effect");
     }
     cluster.spawn_node(4).await;
-    // a node that waits for the governors keeps no client waiting
+    // Check that a client is not blocked by node 4, which the governors have not admitted yet.
     let endpoints = [4, 1].map(|node| cluster.address(node).as_str().to_owned());
     for _ in 0..8 {
         let both = connect(&endpoints);
@@ -100,7 +100,7 @@ async fn any_client_submits_the_replacement_of_a_node_once_both_governors_have_s
     with_timeout(admin.clone().add_learner(learner_request(&cluster, 4))).await.unwrap();
     eventually(|| async { admin.clone().promote(wire::NodeRequest { node: 4 }).await.ok() }).await;
     commit_sample_transaction(&cluster.client_of(4)).await;
-    // the new node's key registration has started another epoch
+    // Resubmitting the change still succeeds, although the new node's key registration has started another epoch.
     assert_eq!(client.submit_change(&change).await.unwrap(), "governance change 2 is in effect");
     let members = cluster.node(4).replica().sequencer().status().members;
     assert!(members.voters.keys().eq(change.change.after.voters.keys()));
@@ -152,7 +152,7 @@ async fn governors_replace_a_provers_key_without_a_gap_in_the_attestations() {
     assert_eq!((report.audit.problems, report.batches_attested_with_signatures), (Vec::new(), newest));
     let last = client.attestations_of(newest).await.unwrap().remove(0).attestation;
     assert!(dismissed.permit(&last).is_ok() && dismissed.permit(&last.findings.sign(key(7).signing_key())).is_err());
-    // a running prover notices that it was dismissed
+    // Remove the running prover's key from the configuration, and check that the prover detects the removal.
     configure(&[old]).await;
     eventually(|| async { (!second.metrics().configured).then_some(()) }).await;
 }

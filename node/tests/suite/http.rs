@@ -288,7 +288,7 @@ async fn reads_and_receipts_are_served() {
     assert_eq!((&node["health"], node["members"].as_array().unwrap().len()), (&json!("ready"), 3));
     let described = eventually(|| async {
         let (_, described) = get(format!("{root}/v1/cluster")).await;
-        // nodes exchange the addresses of their HTTP servers
+        // Wait until the nodes have exchanged the addresses of their HTTP servers.
         let known = described["members"].as_array().unwrap().iter().all(|member| member["http_address"].is_string());
         known.then_some(described)
     })
@@ -380,7 +380,8 @@ async fn a_full_queue_refuses_with_a_retry_time() {
     with_timeout(node.stop()).await;
 }
 
-/// A reader whose ledger was restored from a backup, or that was offline for too long, gets an error at once instead of waiting.
+/// Checks that resuming from an unavailable batch fails immediately instead of waiting. A client can request such a
+/// batch after the ledger was restored from a backup, or after being offline for too long.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn resuming_events_beyond_the_ledger_is_refused_at_once() {
     let cluster = TestCluster::start(1).await;

@@ -1,4 +1,5 @@
-//! First starts: a cluster is formed once, and a node that lost its disk does not vote.
+//! Tests forming and joining a cluster: the cluster is formed only once, and a node that lost its disk cannot vote
+//! again.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -62,7 +63,8 @@ async fn members_form_one_cluster_however_often_they_initialize() {
     let (directory, addresses) = (tempfile::tempdir().unwrap(), free_addresses(3));
     let start = |id| RunningNode::start(config(directory.path(), id, &addresses));
     let (mut two, third) = (Box::pin(try_join_all([start(1), start(2)])), start(3));
-    // the third member may know of an existing cluster, so the others wait for it
+    // Nodes 1 and 2 must wait for node 3 before they form a cluster, because node 3 may know that a cluster already
+    // exists.
     assert!(timeout(Duration::from_secs(1), &mut two).await.is_err());
     let (two, third) = with_timeout(async { tokio::join!(two, third) }).await;
     let [first, second] = <[RunningNode; 2]>::try_from(two.unwrap()).unwrap();
@@ -224,7 +226,8 @@ async fn a_new_cluster_with_an_older_member_becomes_ready_with_the_older_protoco
     founder.set_history_retention(None).await.unwrap();
 }
 
-/// On a single thread, Raft's task cannot publish its status unless the start waits for it.
+/// Checks that startup waits for Raft to publish its status. The test uses a single-threaded runtime, so that the Raft
+/// task can run only if startup waits.
 #[tokio::test]
 async fn a_restarted_member_never_reports_that_it_has_no_cluster() {
     let mut cluster = TestCluster::start(1).await;

@@ -18,8 +18,8 @@ async fn wait_for_addresses(cluster: &TestCluster, nodes: u64) {
     .await;
 }
 
-/// Waits until the running nodes respond to the probes of `prober`, which they do after searching for it at its
-/// advertised address.
+/// Waits until every running node has responded to a probe from `prober`. Before responding, each node tries to reach
+/// `prober` at its advertised address.
 async fn wait_for_probes(cluster: &TestCluster, prober: &RunningNode) {
     let has_responded = |node| prober.replica().peers().http_address_of(node).is_some();
     eventually(|| async { cluster.running_nodes().all(|(node, _)| has_responded(node)).then_some(()) }).await;
@@ -70,7 +70,7 @@ async fn two_nodes_that_exchange_their_addresses_are_found_by_their_certificates
     commit_sample_transaction(&cluster.client()).await;
 }
 
-/// An address belongs to the node that responds there, not to a node that only advertises it.
+/// Checks that the membership does not change when a node advertises an address at which another member responds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_claim_to_another_members_address_is_ignored() {
     let mut cluster = TestCluster::start(3).await;
@@ -92,7 +92,8 @@ async fn a_claim_to_another_members_address_is_ignored() {
     commit_sample_transaction(&cluster.client_of(moving)).await;
 }
 
-/// The node receives messages, but no other node can reach it until its advertised address is corrected.
+/// Restarts a node with a wrong advertised address. The node gets responses to its own calls, but its peers cannot
+/// connect to it until the address is corrected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_is_found_once_its_advertised_address_is_corrected() {
     let mut cluster = TestCluster::start(3).await;

@@ -1,4 +1,4 @@
-//! The network between roles, over loopback connections.
+//! Tests the internal gRPC transport that nodes and validators use, over loopback connections.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, mpsc};
@@ -77,7 +77,7 @@ async fn a_call_returns_a_response_a_refusal_or_a_timeout() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_closed_port_or_an_invalid_name_is_unreachable() {
     let transport = GrpcTransport::default();
-    // bound and closed again, so nothing listens there
+    // Bind a port and close it again, to get an address at which nothing listens.
     let address = TcpListener::bind(any_port()).await.unwrap().local_addr().unwrap().to_string();
     for address in [address, "does-not-exist.invalid:1".to_owned(), "no address".to_owned()] {
         let response = transport.call(&Address::new(address), Method::Status, Bytes::new(), TIMEOUT).await;
@@ -117,7 +117,8 @@ async fn a_stream_keeps_order_and_ends_at_both_sides() {
     assert!(incoming.recv().await.is_none());
 }
 
-/// Like [`Echo`], but `Forward` blocks the serving thread until it is released.
+/// A test service that echoes requests. A `Forward` call blocks the server's thread until the channel receives a
+/// message.
 struct BlockingEcho(Mutex<mpsc::Receiver<()>>);
 
 impl Service for BlockingEcho {
@@ -133,7 +134,8 @@ impl Service for BlockingEcho {
     }
 }
 
-/// Serves like a node, on a separate thread. Sending to the returned channel releases a call that blocks it.
+/// Starts a [`BlockingEcho`] server on its own thread, with a node's gRPC settings. Returns its address and a sender
+/// that unblocks a `Forward` call.
 fn serve_on_one_thread() -> (Address, mpsc::Sender<()>) {
     let (release, released) = mpsc::channel();
     let (address_sender, address_receiver) = mpsc::channel();
@@ -150,8 +152,8 @@ fn serve_on_one_thread() -> (Address, mpsc::Sender<()>) {
     (address_receiver.recv().unwrap(), release)
 }
 
-/// A leader's heartbeats time out soon. A follower that stalled finds many cancelled ones, and must not mistake the leader for an
-/// attacker: the same connection carries the snapshot that the follower needs.
+/// Checks that a server does not treat many cancelled calls as an attack. A stalled follower accumulates heartbeats
+/// that the leader cancelled, and must keep the connection open to receive a snapshot over it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stalled_server_keeps_a_connection_with_many_cancelled_calls() {
     let (address, release) = serve_on_one_thread();
@@ -178,7 +180,8 @@ async fn a_stalled_server_keeps_a_connection_with_many_cancelled_calls() {
     assert_eq!(next_message(&mut incoming).await.1, b"after".as_slice());
 }
 
-/// The number of progress notices before the next message of a stream, and that message.
+/// Receives the next non-empty message. Returns the number of empty messages (progress notices) that preceded it, and
+/// the message.
 async fn next_message(incoming: &mut tokio::sync::mpsc::Receiver<Result<Bytes, CallError>>) -> (usize, Bytes) {
     let mut notices = 0;
     loop {
@@ -190,7 +193,8 @@ async fn next_message(incoming: &mut tokio::sync::mpsc::Receiver<Result<Bytes, C
     }
 }
 
-/// A proxy that carries about 40 kB/s on each connection, and nothing after `bytes_max` in one direction.
+/// Starts a proxy that limits each connection to about 40 kB/s, and returns its address. Each direction stalls after
+/// `bytes_max` bytes.
 async fn slow_link(to: Address, bytes_max: u64) -> Address {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -216,7 +220,8 @@ async fn slow_link(to: Address, bytes_max: u64) -> Address {
     address
 }
 
-/// Each direction takes longer than the call's timeout, and longer than the connection's keep-alive.
+/// Checks that a slow transfer succeeds while it makes progress, even if the request and the response each take longer
+/// than both the call timeout and the keep-alive timeout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_messages_time_out_only_if_the_transfer_stalls() {
     let ((server, _release), body) = (serve_on_one_thread(), Bytes::from(vec![7; 220_000]));

@@ -1,4 +1,5 @@
-//! Nodes return a head with every outcome, so that clients can sign it without another request.
+//! Tests that nodes return a head with every outcome, so that a client can include the head in its next transaction
+//! without another request.
 
 use futures::{StreamExt, stream};
 use ledger::transaction::SeenHead;

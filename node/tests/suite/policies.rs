@@ -1,4 +1,5 @@
-//! Signing policies on real nodes. The tests encode transactions themselves, because the SDK would not send most of them.
+//! Tests signing policies on real nodes. The tests encode transactions directly, because the SDK would refuse to send
+//! most of them.
 
 mod credentials;
 mod reads;
@@ -19,7 +20,7 @@ use seams::traces::Arrival;
 
 use crate::support::{CLUSTER, TestCluster, asset, eventually, key, with_timeout};
 
-/// The seed of the founding key of the party whose keys most tests rotate.
+/// The seed of Alice's founding key. Most tests rotate Alice's keys.
 pub(crate) const ALICE: u8 = 20;
 const BOB: u8 = 30;
 const RETIRED_KEY_REJECTION: Decision = Decision::Rejected(Rejection::SignatureInvalid { signer: 0 });
@@ -70,7 +71,8 @@ impl Keys {
         ReceivedTransaction::encode_authorized(body.clone(), body.signers.iter().map(authorize).collect()).1.into()
     }
 
-    /// A transaction that relays this action, signed by these keys and the new ones.
+    /// Returns an encoded transaction that applies `action` to Alice's policy, signed by the keys in `self` and the
+    /// keys derived from `new`.
     async fn policy_change(&self, cluster: &TestCluster, action: PolicyAction, new: &[u8]) -> Bytes {
         let change = PolicyChange::new(ClusterId::of_name(CLUSTER), party(ALICE), self.policy, action);
         let (message, mut signed) = (change.message(), SignedPolicyChange::from(change));
@@ -81,7 +83,8 @@ impl Keys {
         ReceivedTransaction::encode_policy_change(signed, 0, valid_until, 0).1.into()
     }
 
-    /// A transaction that sets this policy, and the keys that sign after it.
+    /// Returns a transaction that sets Alice's policy to `policy`, and the keys that sign for her once it has
+    /// committed.
     async fn prepare_policy(&self, cluster: &TestCluster, policy: Policy, new: &[u8]) -> (Bytes, Self) {
         let next = Self { policy: Some(PolicyId::of(&party(ALICE), self.policy, &policy)), seeds: new.to_vec() };
         (self.policy_change(cluster, PolicyAction::Set(policy), new).await, next)
@@ -103,7 +106,7 @@ impl Keys {
     }
 }
 
-/// A new transaction in which each of these parties issues to Alice.
+/// Returns the body of a new transaction in which each of `issuers` issues five units to Alice.
 async fn issuance(cluster: &TestCluster, issuers: &[u8]) -> Body {
     let mut builder = cluster.client().begin().await.unwrap();
     for issuer in issuers {
@@ -112,7 +115,7 @@ async fn issuance(cluster: &TestCluster, issuers: &[u8]) -> Body {
     builder.prepare().unwrap().body().clone()
 }
 
-/// The first running node.
+/// Returns the API of the cluster's first running node.
 fn api(cluster: &TestCluster) -> &Api {
     cluster.running_nodes().next().unwrap().1.api()
 }
@@ -123,7 +126,8 @@ async fn private_cluster(nodes: u64) -> TestCluster {
     cluster
 }
 
-/// Submits these groups in one request. On a runtime with one thread, they share a bundle.
+/// Submits `groups` in one request, and returns the decision for each transaction. On a single-threaded runtime, all
+/// groups are placed in the same bundle.
 async fn submit_groups(cluster: &TestCluster, groups: Vec<Vec<Bytes>>) -> Result<Vec<Decision>, Problem> {
     let submissions = groups.into_iter().map(|transactions| wire::Submission { tag: 0, transactions }).collect();
     let request = wire::SubmitRequest { submissions, timeout_ms: 30_000 };

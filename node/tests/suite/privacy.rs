@@ -35,7 +35,7 @@ async fn a_ledger_is_private_only_with_tls() {
     cluster.stop_node(1).await;
     let refusal = eventually(|| async {
         let refusal = RunningNode::start(node::config::NodeConfig { tls: None, ..cluster.config(1) }).await.map(drop);
-        // the stopped node may still be closing its disks
+        // Retry on any other error, because the stopped node may still be closing its storage.
         Some(format!("{:#}", refusal.unwrap_err())).filter(|message| message.contains("private"))
     });
     assert!(refusal.await.contains("--tls-certificate"));

@@ -1,4 +1,4 @@
-//! Evidence and attestations over gRPC and HTTP.
+//! Tests the gRPC and HTTP endpoints that serve batch evidence and attestations.
 
 use checker::attestation::{Findings, ProofStatistics, Versions};
 use checker::collect::{self, BatchClaims};
@@ -29,7 +29,7 @@ fn genesis() -> Replay {
     Replay::genesis(ClusterId::of_name(CLUSTER), 0, 1)
 }
 
-/// Replays records. Returns the chunks made from them.
+/// Splits the batch records into chunks, checks each chunk with `replay`, and returns the chunks.
 fn replay_records(records: &[BatchRecord], replay: &mut Replay) -> Result<Vec<Chunk>, Finding> {
     let mut all = Vec::new();
     for record in records {
@@ -41,7 +41,8 @@ fn replay_records(records: &[BatchRecord], replay: &mut Replay) -> Result<Vec<Ch
     Ok(all)
 }
 
-/// A prover that lost a response asks another node while its first request is still running.
+/// Simulates a prover that receives no response, and resubmits its attestation to other nodes while the first request
+/// is still in flight.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_attestation_submitted_to_several_nodes_concurrently_is_committed_once() {
     let cluster = TestCluster::start(3).await;
@@ -65,7 +66,7 @@ async fn an_attestation_submitted_to_several_nodes_concurrently_is_committed_onc
     }
 }
 
-/// An attestation made without a solver.
+/// Returns an attestation that declares `chunks` proved, signed by test key `number`. No solver is run.
 fn attestation(chunks: &[Chunk], number: u8) -> Attestation {
     let findings = Findings {
         statement: Statement::of(chunks).unwrap(),
@@ -201,7 +202,7 @@ async fn attestations_do_not_depend_on_the_number_of_prover_workers() {
         attestations
             .extend(client.attestations_of(batch).await.unwrap().into_iter().map(|it| (it.number, it.attestation)));
     }
-    // where one attestation ends and the next begins depends on timing
+    // Merge each prover's attestations before comparing them, because their batch ranges depend on timing.
     let [one, two, four] = [1, 2, 4].map(|number| {
         let (mut evidence, mut patterns, mut total) =
             (Vec::new(), std::collections::BTreeSet::new(), ProofStatistics::default());

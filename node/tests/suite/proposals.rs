@@ -1,4 +1,4 @@
-//! Open proposals, as nodes return them.
+//! Tests how nodes report open proposals and the status of their terms.
 
 use client::{Account, Key};
 use ledger::{Leg, Quantity, Terms};
@@ -83,7 +83,7 @@ async fn unsettled_terms_are_reported_as_withdrawn_rejected_or_expired() {
     for (nonce, status_name, valid_ms) in [(1, "withdrawn", 600_000), (2, "rejected", 600_000), (3, "expired", 1_000)] {
         let terms = Terms { legs: vec![leg(alice.party(), bob), leg(bob, alice.party())], nonce };
         let proposal = alice.propose(&terms, client.now().plus_millis(valid_ms)).await.unwrap().1.unwrap();
-        // no batch advances the log's time meanwhile
+        // The node must report an expired proposal as expired, although no new batch advances the log time.
         let (url, before) = (
             format!("{}/v1/terms/{}", cluster.http_url(1), terms.id()),
             if status_name == "expired" { status_name } else { "open" },

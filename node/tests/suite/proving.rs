@@ -103,7 +103,7 @@ async fn a_prover_attests_every_batch_once_across_stops_and_crashes() {
     commit_transactions(&client, 3).await;
     drop(second);
 
-    // The files of the dropped prover are not used. The ledger tells a prover where to continue.
+    // Restart the prover with an empty directory. It reads from the ledger which batch to attest next.
     let elsewhere = tempfile::tempdir().unwrap();
     cluster.stop_node(1).await;
     commit_transactions(&client, 2).await;
@@ -161,7 +161,7 @@ async fn a_new_prover_key_continues_after_the_old_one_even_after_a_crash() {
     wait_until_attested(&client).await;
     successor.stop().await;
 
-    // after that, the new key has its own chain
+    // Remove the old prover key. The new key now has its own attestation chain, and must continue it after a restart.
     remove_prover(&cluster, old).await;
     commit_transactions(&client, 2).await;
     let alone = start_with(succeeding(), &addresses(&cluster));
@@ -219,16 +219,16 @@ async fn a_batch_is_attested_once_enough_provers_have_proved_it_from_the_same_ev
     assert_eq!((found.attested_batches, found.missing_batches), (newest, 0));
 }
 
-/// A fault of the proxy between a node and a prover.
+/// The fault that a [`FaultyProxy`] injects between a node and a prover.
 #[derive(Clone, Copy)]
 enum ProxyFault {
-    /// Falsifies the outcome in every batch that has one.
+    /// The proxy falsifies the outcome of the first transaction in each batch.
     FalsifiesOutcomes,
-    /// Refuses this many attestations.
+    /// The proxy refuses the given number of attestations, and forwards all later ones.
     Refuses(usize),
     /// Sends no evidence, like a node that is cut off from the others.
     SendsNothing,
-    /// Sends this many batches and then disconnects.
+    /// The proxy closes each evidence stream after sending the given number of batches.
     Disconnects(usize),
 }
 
@@ -337,7 +337,7 @@ impl Proofs for FaultyProxy {
     }
 }
 
-/// Starts a proxy with this fault between a node and a prover. Returns its address.
+/// Starts a proxy in front of node 1 that injects `fault`, and returns the proxy's address.
 async fn start_proxy(cluster: &TestCluster, fault: ProxyFault) -> String {
     let node = ProofsClient::connect(format!("http://{}", cluster.address(1))).await.unwrap();
     let listener = tokio::net::TcpListener::bind(SocketAddr::from(([127, 0, 0, 1], 0))).await.unwrap();
@@ -349,7 +349,7 @@ async fn start_proxy(cluster: &TestCluster, fault: ProxyFault) -> String {
     address
 }
 
-/// The first batch that any attestation covers.
+/// Returns the number of the earliest attested batch.
 async fn first_attested(client: &Client) -> u64 {
     client.attestations(1).await.unwrap()[0].attestation.findings.statement.first_batch
 }
@@ -491,7 +491,8 @@ async fn a_prover_archives_old_history_and_still_checks_against_it() {
     let oldest = held().await;
     wait_until_attested(&client).await;
     first.stop().await;
-    // The prover reads this backlog at once, and so reaches its limit of unattested checkpoints.
+    // Build a backlog while the prover is stopped. On restart, the prover reads it all at once and reaches its limit on
+    // checkpoints of unattested batches.
     for _ in 0..60 {
         assert!(spend(held().await).await.is_committed());
     }

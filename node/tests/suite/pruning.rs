@@ -1,4 +1,4 @@
-//! History that a running cluster prunes: what remains available, and what requests for older data return.
+//! Tests history pruning on a running cluster: which data remains available, and how requests for pruned data fail.
 
 use bytes::Bytes;
 use client::{Client, Consistency, SignedTransaction};
@@ -52,7 +52,8 @@ async fn a_pruned_transaction_is_reported_as_pruned_and_its_outputs_stay_spendab
     let state = cluster.node(1).replica().state();
     let unspent = state.unspent_count();
     assert!(matches!(submit_for_decision(&cluster, &first).await, Decision::Unknown(_)));
-    // the client does not retry, because that would not help
+    // Resubmitting a pruned transaction returns an unknown outcome. The client does not retry, because the outcome is
+    // no longer stored.
     let client::Outcome::Unknown { problem, .. } = client.submit(&first).await else {
         panic!("the transaction was pruned")
     };

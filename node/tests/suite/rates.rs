@@ -1,4 +1,5 @@
-//! Rate limits of one client: over gRPC and HTTP, by certificate and by address.
+//! Tests per-client rate limits over gRPC and HTTP. A client is identified by its certificate or, without one, by its
+//! IP address.
 
 use std::path::Path;
 use std::time::Duration;
@@ -18,10 +19,11 @@ use crate::http::{get, get_text, post};
 use crate::support::{CERTIFICATE_VALIDITY, commit_sample_transaction, issue, key, wait_until_ready, with_timeout};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// The burst limit, which equals the units of work that one fair queue slot charges at once.
+/// The per-client burst limit, in units of work. It equals the amount that the fair queue charges a client for one full
+/// slot.
 const BURST: usize = 64;
 
-/// A cluster of one node, which limits each client to a burst and a rate per second.
+/// Starts a single-node cluster that limits each client to a rate of `per_second` and a burst of `BURST`.
 async fn start(directory: &Path, per_second: u32, issued_tls: Option<IssuedCertificate>) -> RunningNode {
     let key_pair = issued_tls.as_ref().and_then(|issued| issued.files.own.clone());
     let settings = NodeSettings {
@@ -45,7 +47,8 @@ fn access(node: &RunningNode, tls: Option<TlsIdentity>) -> Access {
     Access { addresses: vec![node.ready().grpc.to_string()], tls }
 }
 
-/// Submits this many invalid transactions at once. Returns how many were decided, and the problems of the others.
+/// Sends `submissions` invalid transactions in one request. Returns the number that the node processed, and the errors
+/// of those that it refused.
 async fn flood(access: &Access, submissions: usize) -> (usize, Vec<proto::Problem>) {
     let submission = wire::Submission { tag: 1, transactions: vec![Bytes::from_static(b"\0")] };
     let request = wire::SubmitRequest { submissions: vec![submission; submissions], timeout_ms: 0 };
@@ -118,12 +121,12 @@ async fn the_sdk_slows_down_at_the_rate_limit_without_losing_transactions() {
     for _ in 0..4 * BURST {
         transactions.push(issue(&client, &key(1), key(2).party(), 1).await);
     }
-    // a stream is slowed down
+    // A streaming submitter that exceeds the rate limit is throttled, but all its transactions commit.
     let submitter = Submitter::start(&client, SubmitterOptions::default());
     let outcomes = with_timeout(submitter.submit_many(transactions)).await;
     assert_eq!(outcomes.len(), 4 * BURST);
     assert!(outcomes.iter().all(client::Outcome::is_committed));
-    // the client retries single requests
+    // Exhaust the rate limit, and check that the client retries a single request until it commits.
     flood(&access(&node, None), 2 * BURST).await;
     commit_sample_transaction(&client).await;
     with_timeout(node.stop()).await;

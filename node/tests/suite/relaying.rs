@@ -1,4 +1,5 @@
-//! The calls that a node relays for its peers. The simulator's scenarios test when nodes use a relay.
+//! Tests which calls a node agrees to relay between its peers. The simulator separately tests when nodes choose to use
+//! a relay.
 
 use std::time::Duration;
 
@@ -18,7 +19,8 @@ fn relay_request(to: u64, method: Method) -> Bytes {
     [CONNECTIVITY_PREFIX, &canonical_bytes(&(1_u8, to, method.number(), u64::MAX, body))].concat().into()
 }
 
-/// Node 1 asks node 2 to relay a call.
+/// Sends a `method` call from node 1 to node `to`, using node 2 as the relay. Returns the response or the error
+/// message.
 async fn relay(cluster: &TestCluster, to: u64, method: Method) -> Result<Vec<u8>, String> {
     let (peers, at) = (cluster.node(1).replica().peers(), cluster.address(2));
     let call = || peers.call_node(2, &at, Method::Status, relay_request(to, method), Duration::from_secs(30));

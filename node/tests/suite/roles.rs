@@ -1,4 +1,4 @@
-//! Secured connections: which role may make which call, and which role must serve it.
+//! Tests access control over TLS: which certificate roles may make each call, and which may serve it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use tokio::net::TcpListener;
 use crate::support::{CERTIFICATE_VALIDITY, CLUSTER, TestCluster, commit_sample_transaction, eventually, with_timeout};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Every kind of caller except nodes.
+/// All certificate roles other than the node role. `None` represents a caller without a certificate.
 const NON_NODE_ROLES: [Option<Role>; 5] =
     [None, Some(Role::Client), Some(Role::Operator), Some(Role::Prover), Some(Role::Validator)];
 
@@ -29,7 +29,8 @@ fn transport(cluster: &TestCluster, role: Option<Role>) -> GrpcTransport {
     GrpcTransport::new(Channels::with_identity(Some(cluster.identity(role))))
 }
 
-/// A caller without a certificate is unauthenticated; one with the wrong role is forbidden.
+/// Returns the error expected for a refused caller: `Unauthenticated` if it has no certificate, and `Forbidden` if it
+/// has the wrong role.
 fn expected_problem(role: Option<Role>) -> ProblemKind {
     if role.is_none() { ProblemKind::Unauthenticated } else { ProblemKind::Forbidden }
 }
@@ -91,8 +92,9 @@ async fn only_nodes_may_call_the_methods_between_nodes() {
     commit_sample_transaction(&cluster.client()).await;
 }
 
-/// A request that asks whether a node would get a vote, as `sequencer` encodes it: version, pre-vote, term, node, not granted, no
-/// log, no leadership transfer.
+/// Encodes a Raft pre-vote request from candidate `node` in the sequencer's wire format. The fields are the version,
+/// the pre-vote flag, the term, the node id, and three zero bytes (vote not granted, empty log, no leadership
+/// transfer).
 pub(crate) fn pre_vote_request(node: u64) -> Bytes {
     let mut body = vec![1, 1];
     body.extend_from_slice(&9_u64.to_le_bytes());
@@ -166,7 +168,8 @@ async fn a_node_accepts_responses_only_from_the_role_that_serves_a_method() {
         assert_eq!(response.is_ok(), is_accepted, "{address} {method:?}: {response:?}");
         assert!(is_accepted || refusal_code(&response) == Some(ProblemKind::Forbidden.code()), "{response:?}");
     }
-    // node 3 is expected at this address, so node 5 is rejected there, and the old connection is not used again
+    // Calls to node 3 must fail, because node 5 responds at this address. They must not reuse the existing connection
+    // to node 5.
     let call_node = |number| transport.call_node(number, &node, Method::RaftVote, Bytes::from_static(b"x"), TIMEOUT);
     for _ in 0..2 {
         let response = call_node(3).await.unwrap_err();
@@ -193,7 +196,7 @@ async fn a_validator_serves_nodes_alone_and_only_a_validator_announces_itself() 
     let validator = RunningValidator::start(ValidatorConfig::try_from(settings).unwrap()).await.unwrap();
     let key = validator.ready().key.parse().unwrap();
     cluster.node(1).api().configure_validators(vec![key], Vec::new(), None).await.unwrap();
-    // the node sends bundles to the validator once it knows it
+    // Commit transactions until the node has discovered the validator and sent it a bundle.
     eventually(|| async {
         commit_sample_transaction(&cluster.client()).await;
         let known = cluster.node(1).replica().pool().status();

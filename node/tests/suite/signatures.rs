@@ -75,10 +75,11 @@ async fn a_node_that_corrupts_a_signature_is_reported_and_nothing_is_refuted() {
     let faulty = prover.metrics().faulty_nodes;
     assert!(faulty.len() == 1 && faulty[&nodes[0]].contains(&transaction.id().to_string()), "{faulty:?}");
     prover.stop().await;
-    // a further batch may have been attested meanwhile
+    // Read the attested batch again, because the prover may have attested another batch before it stopped.
     let newest = client.proof_status(Consistency::Linearizable).await.unwrap().attested_batch;
     assert!(newest >= awaited);
-    // one honest node is enough, because its signature is valid
+    // The audit must identify the faulty node even with only one honest node, because only the honest node serves a
+    // valid transaction signature.
     for endpoints in [&nodes[..], &nodes[..2]] {
         let report = audit(&cluster, endpoints, &[7]).await.unwrap();
         assert_eq!((byzantine_nodes(&report), &report.audit.problems), (vec![(nodes[0].as_str(), batch)], &Vec::new()));
@@ -131,7 +132,7 @@ async fn a_false_signature_that_no_second_node_confirms_is_neither_proved_nor_re
     for (number, endpoints) in [(7, vec![byzantine_node.clone()]), (8, vec![byzantine_node, down])] {
         let directory = tempfile::tempdir().unwrap();
         let prover = start(&endpoints, number, directory.path());
-        // the prover keeps retrying
+        // Wait until the batch has failed the prover's check twice, which shows that the prover keeps retrying.
         eventually(|| async { (prover.metrics().refuted > 1).then_some(()) }).await;
         assert_eq!((prover.metrics().attested_batch, prover.metrics().stuck_reason), (batch - 1, None));
     }

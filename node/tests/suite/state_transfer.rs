@@ -21,7 +21,7 @@ async fn submit_signed_change(cluster: &TestCluster, through: NodeId, edit: impl
     eventually(|| async { client.submit_change(&signed_change(&client, &edit, &[71, 72]).await).await.ok() }).await;
 }
 
-/// Starts an empty node that lists these members, and has the governors admit it as a learner.
+/// Starts an empty node whose configured members are `listed`, and adds it as a learner with the governors' approval.
 async fn join(cluster: &mut TestCluster, node: NodeId, listed: &[NodeId], edit: impl Fn(&mut NodeConfig)) {
     let members: Vec<_> = listed.iter().map(|member| (*member, cluster.address(*member))).collect();
     let edit = |config: &mut NodeConfig| {
@@ -83,7 +83,7 @@ fn restore_point(cluster: &TestCluster, node: NodeId) -> RestorePoint {
     cluster.node(node).replica().state().restore_point(&|_| {}).unwrap()
 }
 
-/// Waits until the node has the same state as another.
+/// Waits until `node` has the same head and state as `with`, and asserts that it reports no warnings.
 async fn wait_until_caught_up(cluster: &TestCluster, node: NodeId, with: NodeId) {
     let head = |node| cluster.node(node).replica().state().head();
     eventually(|| async {
@@ -104,7 +104,8 @@ async fn wait_for_warning(cluster: &TestCluster, node: NodeId, expected_text: &s
     warning
 }
 
-/// Restarts a node with the hash that its warning names. The leader offers its last snapshot, and may still be making a newer one.
+/// Restarts `node` so that it accepts the state whose hash appears in `warning`. Repeats if the leader has meanwhile
+/// taken a newer snapshot and offers that instead.
 async fn accept_offered_state(cluster: &mut TestCluster, node: NodeId, warning: &str) {
     let hash_in = |warning: &str| warning.split([' ', '.']).find_map(|word| word.parse::<Hash>().ok());
     let (before, mut offered) = (cluster.node(node).replica().state().head(), hash_in(warning));
@@ -144,7 +145,8 @@ async fn restart_with_forged_state(cluster: &mut TestCluster, node: NodeId, forg
     make_leader(cluster, node).await;
 }
 
-/// A table, a key prefix, and a function that replaces or deletes each matching value.
+/// A way to tamper with a node's stored state: a table, a key prefix, and a function that replaces or deletes each
+/// matching value.
 type Forgery = (Table, &'static [u8], fn(&[u8]) -> Option<Vec<u8>>);
 
 fn replace_party(value: &[u8], old: Party) -> Vec<u8> {
@@ -168,7 +170,7 @@ async fn a_lagging_member_trusts_voters_that_the_governors_added_while_it_was_of
     join(&mut cluster, 4, &[1, 2], |_| {}).await;
     promote(&cluster, 4, 1).await;
     make_node_lag(&mut cluster, 3, &[1, 2, 4]).await;
-    // of the voters that node 3 knows, only node 1 is left
+    // Replace voters 2 and 4 while node 3 is offline, so that node 1 is the only remaining peer that node 3 knows.
     for (old, new) in [(2, 5), (4, 6)] {
         join(&mut cluster, new, &[1, old], short_log).await;
         promote(&cluster, new, 1).await;
@@ -239,7 +241,8 @@ async fn an_empty_node_gets_a_state_although_all_members_have_moved_since_its_st
     wait_until_caught_up(&cluster, 4, 1).await;
 }
 
-/// Every log begins without governors, so a Byzantine leader could send a log that never appoints them.
+/// Checks that an empty node cannot be tricked into running without governors. A new ledger has no governors, so a
+/// Byzantine leader could send a log that omits their appointment.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_empty_node_takes_no_log_from_a_leader_that_denies_the_governors() {
     let mut cluster = start_governed_cluster().await;

@@ -1,4 +1,5 @@
-//! What provers and audits do when one node serves valid signatures by keys that do not satisfy the signer's policy.
+//! Tests provers and audits against a faulty node that serves valid signatures from keys that do not satisfy the
+//! signer's policy.
 
 use checker::Replay;
 use client::{AuditFault, SignedTransaction};
@@ -14,14 +15,15 @@ use crate::provers::{configure, start, wait_until_attested};
 use crate::signatures::{audit, byzantine_nodes, client_of, with_byzantine_node};
 use crate::support::{TestCluster, commit, eventually, issue, key};
 
-/// What the faulty node serves after party 1 has rotated to key 3.
+/// The way in which a faulty node falsifies a transaction's signatures after the signer has rotated its key.
 enum KeySubstitution {
     RetiredKey,
     OwnKey,
     DroppedChangeSignature,
 }
 
-/// Commits a rotation and an issuance. Returns the batch to falsify, and the transaction to serve in it.
+/// Commits a key rotation and an issuance. Returns the number of the batch to falsify, and the falsified transaction
+/// that the faulty node should serve.
 async fn rotate(cluster: &TestCluster, substitution: KeySubstitution) -> (u64, Vec<u8>) {
     let (client, party, policy) = (cluster.client(), key(1).party(), Policy::single(key(3).party().into()));
     let by_retired_key = issue(&client, &key(1), key(2).party(), 9).await;

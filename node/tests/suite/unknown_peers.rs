@@ -1,4 +1,5 @@
-//! Tests peers that send no envelopes, and replicas whose ledgers diverge.
+//! Tests replicas whose ledgers diverge, and peers whose messages have no envelope (the header that identifies the
+//! sending node).
 
 use std::time::Duration;
 

@@ -21,7 +21,7 @@ fn active_protocols(cluster: &TestCluster) -> Vec<Protocol> {
     cluster.running_nodes().map(|(_, node)| node.replica().state().configuration().protocol).collect()
 }
 
-/// Commits transactions one after another until `stop` is set. Returns how many.
+/// Spawns a task that commits transactions until `stop` is set, and then returns the number that it committed.
 fn spawn_workload(cluster: &TestCluster, stop: &Arc<AtomicBool>) -> tokio::task::JoinHandle<u64> {
     let (client, stop) = (cluster.client(), Arc::clone(stop));
     tokio::spawn(async move {
@@ -34,7 +34,8 @@ fn spawn_workload(cluster: &TestCluster, stop: &Arc<AtomicBool>) -> tokio::task:
     })
 }
 
-/// The error of a node that does not support the active protocol version, whether it fails to start or stops after its start.
+/// Starts a node that does not support the active protocol version, and returns its error message. The node may fail
+/// during startup or shortly afterwards.
 async fn startup_error(cluster: &TestCluster, node: u64) -> String {
     match with_timeout(RunningNode::start(cluster.config(node))).await {
         Err(fault) => format!("{fault:#}"),
@@ -100,7 +101,7 @@ async fn a_cluster_under_load_is_upgraded_node_by_node() {
         }
         assert_eq!(active_protocols(&cluster), [old; 3], "an upgraded node continues with the active version");
     }
-    // the other nodes may not have confirmed the last restart yet
+    // Retry raising the protocol version, because the other nodes may not have confirmed the last restart yet.
     let text = eventually(|| async { raise_protocol(&cluster, cluster.follower().await).await.ok() }).await;
     assert_eq!(text, "protocol version 2 is active; binaries that do not support it can no longer participate");
     eventually(|| async { (active_protocols(&cluster) == [new; 3]).then_some(()) }).await;
@@ -128,7 +129,8 @@ async fn a_reference_is_refused_with_advice_until_its_version_is_active() {
     cluster.replace_binary(1, Protocol::NEWEST);
     cluster.start_node(1).await;
     let client = cluster.client();
-    // an empty ledger counts as new, and would tell the client to retry until its deadline
+    // Commit a transaction first. A node treats an empty ledger as newly formed, and would ask the client to retry
+    // instead of refusing the reference.
     commit_sample_transaction(&client).await;
     let bank = Account::open(&client, key(1)).await.unwrap().with_reference("T-1".parse().unwrap());
     let issue = async || bank.issue("USD".parse().unwrap(), bank.party(), ledger::Quantity::new(1)).await.unwrap();

@@ -19,17 +19,18 @@ use crate::api::{Api, faults};
 
 /// The number of decoded batches that are cached, which covers a second or two under load.
 pub(super) const RECENT_BATCHES: u16 = 128;
-/// Approximate memory for the decoded batches, in bytes. The oldest are dropped first.
+/// The approximate memory limit of the cache of decoded batches, in bytes. The oldest batches are evicted first.
 const RECENT_BYTES_MAX: usize = 128 * 1024 * 1024;
-/// The number of old batches read ahead for one subscriber. Each may be as large as a bundle, but without read-ahead
-/// the thread hand-offs would take longer than the disk.
+/// The number of old batches that are prefetched for one subscriber. Prefetching hides the cost of switching threads
+/// for each disk read, but uses up to one bundle's worth of memory per batch.
 const READ_AHEAD_BATCHES: usize = 4;
-/// Changes are derived inline for bundles up to this size, because that is faster than moving to another thread.
+/// The size limit, in bytes, for deriving a bundle's balance change events directly on the async task. For small
+/// bundles, that is faster than switching to a compute thread.
 const INLINE_BYTES_MAX: usize = 2_048;
 /// Approximate size of an event in memory.
 const EVENT_BYTES: usize = 640;
 
-/// A decoded batch.
+/// A batch that has been decoded and indexed by party, ready to be filtered for subscribers.
 #[derive(Debug)]
 pub(super) struct DecodedBatch {
     pub(super) update: BatchUpdate,
@@ -39,7 +40,7 @@ pub(super) struct DecodedBatch {
     pub(super) is_private: bool,
     /// The parties that may see each outcome record. Computed only if a subscriber requests records.
     pub(super) audiences: OnceCell<Vec<BTreeSet<Party>>>,
-    /// The change events and their index, computed when a subscriber first needs them.
+    /// The batch's balance change events and their index by party, computed when a subscriber first needs them.
     pub(super) changes: OnceCell<(Vec<ChangeEvent>, PartyIndex)>,
     bytes_without_changes: usize,
 }
@@ -127,8 +128,8 @@ impl Api {
         found.await.map_err(faults::from_state_fault)
     }
 
-    /// Streams decoded batches in order, reading old batches ahead. Recent batches are shared and are decoded one at a
-    /// time, because a read-ahead would stall whenever its subscriber is slow and block the other subscribers.
+    /// Streams decoded batches in order, prefetching only old batches. Recent batches are decoded into a shared cache,
+    /// where a slow subscriber's unfinished prefetch would block the other subscribers.
     pub(super) fn batches(
         &self,
         first: u64,
@@ -142,7 +143,7 @@ impl Api {
 
     pub(super) async fn cached_batch(&self, number: u64) -> Result<Arc<DecodedBatch>, Problem> {
         let cell = self.0.recent_updates.cell(number);
-        // only the task that decodes a batch evicts older ones
+        // Evict old batches only on a cache miss, in the task that decodes the new batch.
         let decode = || {
             self.0.recent_updates.evict_oldest();
             self.decode(number)

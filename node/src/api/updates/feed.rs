@@ -1,7 +1,7 @@
 //! Notifies each subscriber of the new batches that concern its parties, so that idle subscribers cost nothing per batch.
 //!
-//! One task indexes the new batches while the node has subscribers. Invariant: a subscriber's pending range includes every indexed
-//! batch that its filter selects and that it has not taken.
+//! One task indexes the new batches while the node has subscribers. Invariant: every indexed batch that matches a
+//! subscriber's filter stays in that subscriber's pending range until the subscriber takes the range.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -20,14 +20,15 @@ use super::decoded::{DecodedBatch, RECENT_BATCHES};
 use super::{PermittedFilter, UpdateContent};
 use crate::api::Api;
 
-/// Up to this many subscribers get a progress report for every batch.
+/// The number of subscribers above which progress reports are throttled instead of being sent for every batch.
 const PROMPT_SUBSCRIBERS_MAX: usize = 32;
-/// Each subscriber beyond `PROMPT_SUBSCRIBERS_MAX` adds this much to the interval between progress reports.
+/// The time added to the interval between progress reports for each subscriber beyond `PROMPT_SUBSCRIBERS_MAX`.
 const PROGRESS_DELAY_STEP: Duration = Duration::from_millis(3);
 /// The maximum interval between progress reports. Batches that concern a subscriber are never delayed.
 const PROGRESS_DELAY_MAX: Duration = Duration::from_secs(1);
 
-/// A weak handle to the node's feed, which exists only while there are subscribers.
+/// A weak handle to the feed that notifies subscribers of new batches. The feed exists only while there are
+/// subscribers.
 #[derive(Debug, Default)]
 pub(in crate::api) struct SharedFeed(Mutex<Weak<Feed>>);
 
@@ -68,7 +69,8 @@ impl Subscriber {
 }
 
 impl Subscribers {
-    /// Notifies the subscribers that `batches` concern, or all subscribers if a required index is missing.
+    /// Notifies the subscribers whose parties appear in `batches`, or all subscribers if a required party index is
+    /// missing.
     fn publish(&mut self, batches: &RangeInclusive<u64>, decoded: Option<&DecodedBatch>) {
         let Some(decoded) = decoded.filter(|it| self.change_subscriber_count == 0 || it.changes.initialized()) else {
             return self.by_id.values_mut().for_each(|subscriber| subscriber.add_pending(batches));
@@ -104,7 +106,8 @@ pub(super) struct Subscription<'a> {
 }
 
 impl Subscription<'_> {
-    /// Takes the batches that may concern this subscriber, up to the returned head. The first call returns all batches.
+    /// Returns and clears the range of batches that may match this subscriber's filter, along with the head of the last
+    /// indexed batch. The first call returns the range of all batches.
     pub(super) fn take_pending(&mut self) -> (Option<RangeInclusive<u64>>, Head) {
         let mut subscribers = self.feed.subscribers();
         (
@@ -117,7 +120,7 @@ impl Subscription<'_> {
     pub(super) async fn wait(&mut self, api: &Api) -> Result<(), Problem> {
         let surplus = self.feed.subscribers().by_id.len().saturating_sub(PROMPT_SUBSCRIBERS_MAX);
         let delay = PROGRESS_DELAY_MAX.min(PROGRESS_DELAY_STEP * saturating::to_u32(surplus));
-        // spread over the second half of the delay, so that the reports do not come in bursts
+        // Add jitter by scaling the delay to 50-100 %, so that progress reports are not sent in bursts.
         let delay = delay * (97 + u32::try_from(self.id % 97).unwrap_or_default()) / 194;
         let progress = async {
             if !delay.is_zero() {
@@ -125,7 +128,8 @@ impl Subscription<'_> {
             }
             api.wait_for_stream_items(&mut self.indexed_head).await
         };
-        // cancelling either branch loses nothing, because the pending range stays until it is taken
+        // Both branches are cancellation safe, because the pending batches stay recorded until `take_pending` is
+        // called.
         tokio::select! {
             biased;
             () = self.notify.notified() => Ok(()),
@@ -161,7 +165,7 @@ impl Api {
         Ok(Subscription { indexed_head: feed.indexed_head.clone(), feed, id, permitted, notify })
     }
 
-    /// Starts the feed if it is not running.
+    /// Returns the feed that notifies subscribers of new batches, starting its task if necessary.
     fn feed(&self) -> Result<Arc<Feed>, Problem> {
         let mut shared = self.0.feed.0.lock();
         if let Some(feed) = shared.upgrade().filter(|feed| feed.indexed_head.has_changed().is_ok()) {
@@ -175,7 +179,8 @@ impl Api {
         Ok(feed)
     }
 
-    /// Indexes new batches until the replica stops, or until the first batch after the last subscriber has left.
+    /// Indexes each new batch by party and notifies the affected subscribers. Returns when the replica stops, or when a
+    /// batch arrives and no subscribers remain.
     async fn index_batches(
         self,
         feed: Weak<Feed>,
@@ -186,7 +191,8 @@ impl Api {
             let next = indexed_head.borrow().batch + 1;
             let Ok(newest) = heads.wait_for(|head| head.batch >= next).await.map(|head| *head) else { return };
             let Some(feed) = feed.upgrade() else { return };
-            // if the feed is far behind or a read fails, the subscribers read the batches themselves
+            // Skip indexing if this task is far behind or the read fails. All subscribers are then notified, and read
+            // the batches themselves.
             let decoded =
                 if newest.batch - next < RECENT_BATCHES.into() { self.cached_batch(next).await.ok() } else { None };
             let needs_changes = feed.subscribers().change_subscriber_count > 0;

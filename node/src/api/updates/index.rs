@@ -1,4 +1,4 @@
-//! Finds the items of a batch that concern some parties, without scanning the batch.
+//! Indexes a batch's outputs, proposals and events by party, so that filtering does not have to scan the batch.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,8 @@ use state::BatchUpdate;
 
 use super::UpdateFilter;
 
-/// An index from parties to positions in a list. `None` stands for the unknown counterparties of a refund.
+/// Maps each party to the indices of the list items (outputs, proposals or events) that involve it. The key `None`
+/// represents a refund's unknown counterparties.
 #[derive(Debug)]
 pub(super) struct PartyIndex(Vec<(Option<Party>, usize)>);
 
@@ -27,7 +28,7 @@ impl PartyIndex {
         self.0.chunk_by(|one, next| one.0 == next.0).map(|same| same[0].0)
     }
 
-    /// The items that the filter selects, in their order. `items` must be the list that was indexed.
+    /// Returns the items that match `filter`, in their original order. `items` must be the list that was indexed.
     pub(super) fn select<'a, T>(
         &self,
         items: &'a [T],
@@ -56,7 +57,7 @@ impl UpdateFilter {
     }
 }
 
-/// An index for each list of a [`BatchUpdate`].
+/// Party indexes over the created outputs, consumed outputs, proposals and events of a [`BatchUpdate`].
 #[derive(Debug)]
 pub(super) struct BatchIndex {
     pub(super) created: PartyIndex,
@@ -89,7 +90,8 @@ impl BatchIndex {
     }
 }
 
-/// A refund has no legs, so its parties come from the terms of its allocations. Yields `None` for terms that are pruned.
+/// Returns the parties to a refund, taken from the terms of its allocations because a refund has no legs. Yields `None`
+/// for terms that have been pruned.
 pub(super) fn parties_of_refund(update: &BatchUpdate, event: &SettlementEvent) -> impl Iterator<Item = Option<Party>> {
     event.allocations.iter().filter(|_| event.legs.is_empty()).flat_map(|(origin, locked)| {
         let parties = update.revealed.get(&origin.output_id(&Contract::Allocation(*locked)));

@@ -1,4 +1,4 @@
-//! Provers of a restored ledger: where they continue, and what they report if they cannot.
+//! Tests that provers resume at the right batch after the ledger is restored from a backup, or report why they cannot.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -30,7 +30,7 @@ async fn start_restored_node(backup_dir: &Path, data_dir: &Path) -> (RunningNode
     (node, client, address.to_string())
 }
 
-/// Waits until everything is proved and attested. Returns the last batch.
+/// Runs a prover until every batch is attested, then stops it. Returns the number of the last batch.
 async fn prove(nodes: &[String], files: &Path, client: &Client) -> u64 {
     let prover = start(nodes, 7, files);
     let newest = wait_until_attested(client).await;
@@ -90,10 +90,12 @@ async fn a_prover_continues_from_the_restored_ledger_and_refuses_lost_batches() 
     let (node, client, address) = start_restored_node(&backup_dir, &directory.path().join("data")).await;
     let saved = checkpoints(&files);
     assert_eq!(saved.len(), 2);
-    // Without a record of the old incarnation, as after release 0.4.0, a restore looks like falsified history.
+    // Hide the prover's `incarnation` file, which release 0.4.0 did not write. Without the file, the prover cannot
+    // distinguish a restore from falsified history.
     let (marker, saved_marker) = (files.join("incarnation"), directory.path().join("incarnation"));
     fs::rename(&marker, &saved_marker).unwrap();
-    // the newer checkpoint is first ahead of the restored ledger, and then conflicts with its new batches
+    // The prover must get stuck in two cases: while its newest checkpoint is ahead of the restored ledger, and after
+    // the ledger has added batches that conflict with that checkpoint.
     for longer in [false, true] {
         while longer && client.position(Consistency::Linearizable).await.unwrap().batch <= lost {
             commit_sample_transaction(&client).await;
@@ -108,7 +110,7 @@ async fn a_prover_continues_from_the_restored_ledger_and_refuses_lost_batches() 
     prove(std::slice::from_ref(&address), &files, &client).await;
     assert!(files.join("discarded").join(saved[1].file_name().unwrap()).exists());
     commit_transactions(&client, 2).await;
-    // a prover needs only its key to continue
+    // Restart the prover with an empty directory, to show that it needs only its key to resume attesting.
     prove(std::slice::from_ref(&address), &directory.path().join("nothing"), &client).await;
     let chain = attested_ranges(&client).await;
     assert_eq!(chain[0].0, 1);
@@ -116,8 +118,8 @@ async fn a_prover_continues_from_the_restored_ledger_and_refuses_lost_batches() 
     with_timeout(node.stop()).await;
 }
 
-/// Lets the ledger prune its first batches, then stops the pruning. Returns a head that has been pruned. Waits for the
-/// prover, because unchecked batches are not pruned.
+/// Enables pruning until the first batches are pruned, and returns the head of a pruned batch. Waits for `prover` at
+/// each step, because the ledger does not prune unchecked batches.
 async fn prune_first_batches(cluster: &TestCluster, prover: &prover::attester::Attester) -> Head {
     let state = cluster.node(1).replica().state();
     let wait_until_checked = || async {
@@ -128,10 +130,11 @@ async fn prune_first_batches(cluster: &TestCluster, prover: &prover::attester::A
         with_timeout(cluster.admin_stub(1).await.keep_history(wire::KeepHistoryRequest { keep_ms })).await.unwrap()
     };
     wait_until_checked().await;
-    // the minimum history retention period
+    // Set the history retention period to its minimum of 10 seconds.
     set_retention(Some(10_000)).await;
     wait_until_checked().await;
-    // A new client knows the shorter validity of transactions. History stays until all its transactions have expired.
+    // Create a new client, which uses the shorter transaction validity period. A batch is pruned only after all its
+    // transactions have expired.
     let client = cluster.client();
     commit_sample_transaction(&client).await;
     let early = client.head(Consistency::Linearizable).await.unwrap().head;
@@ -180,7 +183,7 @@ async fn a_prover_needs_a_checkpoint_if_the_backup_is_missing_evidence() {
     eventually(|| async { (prover.metrics().attestations > 0).then_some(()) }).await;
     assert_eq!(prover.metrics().refuted, 0);
     with_timeout(prover.stop()).await;
-    // a prover whose files are not ahead of the backup needs no help
+    // The original prover resumes from its own checkpoints, because they are not ahead of the backup.
     prove(nodes, &files, &client).await;
     with_timeout(node.stop()).await;
 }

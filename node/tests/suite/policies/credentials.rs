@@ -1,4 +1,4 @@
-//! A rotation revokes read credentials on a private ledger.
+//! Tests that rotating a party's key revokes its read credentials on a private ledger.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ async fn reader(api: &Api, credential: ReadCredential) -> Result<Reader, Problem
     api.authenticate_reader(Peer::Known(Role::Client), &[credential.encode().into()]).await
 }
 
-/// The number of Alice's outputs.
+/// Reads Alice's holdings as `reader`, and returns the number of her unspent outputs.
 async fn holdings(api: &Api, reader: &Reader, consistency: Consistency) -> Result<usize, Problem> {
     Ok(api.holdings(reader, party(ALICE), Bytes::new(), 0, consistency).await?.outputs.len())
 }

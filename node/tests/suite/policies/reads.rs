@@ -1,4 +1,5 @@
-//! Policies, their changes and the nodes' statements about them.
+//! Tests reading signing policies, their change history, and the statements in which nodes confirm a party's policy at
+//! a log position.
 
 use std::time::Duration;
 

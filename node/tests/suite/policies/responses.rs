@@ -1,4 +1,4 @@
-//! The gateway's responses to authorised and unauthorised transactions.
+//! Tests the gateway's responses to transactions that satisfy or violate their signers' policies.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -93,7 +93,7 @@ async fn any_two_of_three_keys_commit_once_despite_earlier_badly_signed_submissi
                 "not one of its spend keys",
             );
         }
-        // the transaction ends with two entries, each a key and its signature
+        // Make one key sign twice, by copying the last 97-byte entry (a key and its signature) over the previous entry.
         let mut repeated = keys.with_seeds(&[21, 22]).sign(&body).to_vec();
         let last = repeated.len() - 97;
         repeated.copy_within(last.., last - 97);

@@ -1,4 +1,5 @@
-//! Policies on a cluster that is only partly upgraded. `scripts/rehearse-upgrade` does the same with a released binary.
+//! Tests signing policies on a partly upgraded cluster. `scripts/rehearse-upgrade` tests the same scenario with a
+//! released binary.
 
 use ledger::protocol::Protocol;
 use test_cluster::byzantine::start_outdated_validator;
