@@ -1,5 +1,6 @@
-//! Turns the evidence of a batch into proof obligations. It only slices, renames and compares: it executes no stateful rule and
-//! computes no state. The [lemmas](crate::lemmas) show that the obligations together make the batch linearizable.
+//! Turns the evidence of a batch into proof obligations. This module only splits the evidence, renumbers ids and
+//! compares values. It executes no stateful rule and computes no state. The [lemmas](crate::lemmas) show that the
+//! obligations together imply that the batch is linearizable.
 
 mod facts;
 mod history;
@@ -22,11 +23,13 @@ pub(crate) use facts::{outcome_name, winner};
 /// One proof obligation of a batch. Transactions are numbered from 0 across all of its chunks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Instance {
-    /// The full pattern, with one element for every access, amount or member.
+    /// The obligation's structure without concrete values. It has one element for each object access, amount or atomic
+    /// group member that the obligation covers.
     pub pattern: Pattern,
-    /// The first transaction that the obligation covers.
+    /// The index, within the batch, of the first transaction that the obligation covers.
     pub transaction: usize,
-    /// The concrete amounts, log positions, counters and times, listed in the encoder's declaration order.
+    /// The concrete amounts, log positions, counters and times, in the order in which the SMT formula declares their
+    /// variables.
     pub numbers: Vec<i128>,
     /// The transaction, group, object or policy that the obligation concerns.
     pub subject: Subject,
@@ -55,8 +58,9 @@ impl Instance {
         Self { pattern, transaction, numbers: Vec::new(), subject: Subject::Transaction }
     }
 
-    /// Returns the transaction behind each [part](crate::formula::Label::part) of the obligation, or `None` for a part
-    /// that is a state listed in the evidence.
+    /// Returns the transaction index for each [element](crate::formula::ViolationLabel::element_index) of the
+    /// obligation (a history event, group member or policy access). An event that only records a state at a chunk
+    /// boundary maps to `None`.
     pub(crate) fn part_transactions(&self, index: &BatchIndex<'_>) -> Vec<Option<usize>> {
         let transaction = |mention| match mention {
             MentionKind::Access { transaction, .. } => Some(transaction),
@@ -73,14 +77,15 @@ impl Instance {
 
 type InstanceVisitor<'a> = &'a mut dyn FnMut(&Instance);
 
-/// The execution result that the claimed outcomes imply for one transaction.
+/// The result of executing one transaction, according to the outcomes that the ledger reports.
 struct ClaimedResult {
     claim: ClaimedExecution,
-    /// The index of the access that the transaction's rejection cites as its cause.
+    /// The index of the object access (such as an input) that the transaction's rejection cites as its cause.
     cited_access: Option<usize>,
     winner: Option<TransactionId>,
-    /// False in a failed group that contains a command. The evidence omits the outputs that the command selected before the
-    /// rollback, so only the replay can check what the members observed and which of them failed.
+    /// Whether the evidence lists the output states that the transaction read. This is false in a failed atomic group
+    /// that contains a command, because the evidence omits the inputs that the command selected before the rollback.
+    /// Only the replay can check that group's reads and its cause of failure.
     is_observable: bool,
 }
 
@@ -98,8 +103,9 @@ impl ClaimedResult {
     }
 }
 
-/// Visits the obligations of groups and transactions in log order, then those of objects and of policies. If the replay has
-/// accepted the batch, stateless validation is not repeated.
+/// Calls `visit` with every proof obligation of a batch: first for atomic groups and transactions in log order, then
+/// for object histories and signing policies. Stateless validation is skipped if the replay has already accepted the
+/// batch.
 ///
 /// Fails if the policy evidence is malformed.
 pub(crate) fn for_each_instance(
@@ -205,7 +211,7 @@ fn collect_amounts(index: &BatchIndex<'_>, number: usize, amounts: &mut Vec<Asse
 }
 
 fn balance_instance(number: usize, amounts: &[AssetTerm]) -> Instance {
-    // the amounts of a valid command can add up to more than a quantity holds
+    // Sum into `Total`, because the amounts of a valid command can overflow a `Quantity`.
     let (mut inflow, mut outflow) = (Total::default(), Total::default());
     for AssetTerm { quantity, flow, .. } in amounts {
         match flow {
@@ -234,8 +240,8 @@ fn is_observable(group: &GroupPattern, unit: &[IndexedTransaction<'_>]) -> bool 
     group.completeness != Completeness::Complete || unit.len() == 1 || !unit.iter().any(is_rolled_back)
 }
 
-/// Builds the pattern of each member of an atomic group. A complete group executes up to the first member that is
-/// rejected for its own reason.
+/// Builds the proof pattern of each transaction in an atomic group. If all members are present, they execute in order
+/// until one fails a check of its own, and the rest are skipped.
 fn member_patterns(entries: &[&Entry], completeness: Completeness) -> Vec<MemberPattern> {
     let (blamed, mut is_running) = (blamed_member(entries), completeness == Completeness::Complete);
     let pattern = |(member, entry)| {
@@ -246,7 +252,8 @@ fn member_patterns(entries: &[&Entry], completeness: Completeness) -> Vec<Member
     entries.iter().copied().enumerate().map(pattern).collect()
 }
 
-/// The result that an outcome implies for a transaction that was executed.
+/// Returns the execution result that an executed transaction's recorded outcome implies, ignoring failures of other
+/// atomic group members.
 fn individual_result(entry: &Entry) -> ClaimedExecution {
     match (&entry.outcome, member_outcome(entry)) {
         (RecordedOutcome::Rejected(reason), MemberOutcome::Rejected) => ClaimedExecution::Fails(reason.code()),
@@ -263,7 +270,8 @@ const fn member_outcome(entry: &Entry) -> MemberOutcome {
     }
 }
 
-/// The member that the outcomes of a group blame for its failure, if they agree on one.
+/// Returns the index of the transaction that caused an atomic group to fail, if the members' rejections all cite the
+/// same transaction.
 fn blamed_member(entries: &[&Entry]) -> Option<usize> {
     let mut blamed = entries.iter().filter_map(|entry| match entry.outcome {
         RecordedOutcome::Rejected(Rejection::GroupMemberRejected { member, .. }) => Some(usize::from(member)),

@@ -8,8 +8,8 @@
 //! saves checkpoints on its own disk, so that it need not replay from the first batch.
 //!
 //! Invariants:
-//! 1. A key attests no batch twice. It skips batches only if it cannot reach them or they need no more proofs, and
-//!    returns to any that the ledger reports as a gap.
+//! 1. A prover key attests no batch twice. The prover skips a batch only if it cannot replay up to that batch or the
+//!    batch needs no more proofs. It later proves skipped batches that the ledger reports as a proof gap.
 //! 2. Only one attestation is in flight at a time. The next one covers everything proved in the meantime.
 //! 3. Refuted evidence is stored in a file, and the ledger is reported as wrong only if a second node serves the same
 //!    evidence.
@@ -82,7 +82,7 @@ pub struct AttesterOptions {
 }
 
 impl AttesterOptions {
-    /// Options with the default settings.
+    /// Creates options with the default settings.
     #[must_use]
     pub fn new(cluster: ClusterId, key: SigningKey, data_dir: PathBuf) -> Self {
         let (prover_settings, interval) = (ProverSettings::default(), Duration::from_millis(250));
@@ -105,7 +105,7 @@ impl AttesterOptions {
 pub struct AttesterDependencies {
     /// The nodes to follow, each with its name.
     pub nodes: Vec<(String, Arc<dyn LedgerApi>)>,
-    /// The time of day, for metrics.
+    /// The wall clock, which is used to measure attestation lag.
     pub clock: Arc<dyn Clock>,
     /// The source of randomness for seeds and jitter.
     pub entropy: Arc<dyn Entropy>,
@@ -146,7 +146,7 @@ impl AttesterDependencies {
         })
     }
 
-    /// Starts the configuration of a client for these nodes.
+    /// Returns a client builder that is configured with the prover's nodes, clock and randomness.
     fn client_builder(&self, cluster: ClusterId) -> ClientBuilder {
         let client =
             Client::builder().ledger(cluster).clock(Arc::clone(&self.clock)).entropy(Arc::clone(&self.entropy));
@@ -232,7 +232,7 @@ impl Attester {
         self.files.newest_checkpoint(batch)
     }
 
-    /// The prover's counters, and how far it is behind.
+    /// Returns the prover's counters, and its lag behind the ledger.
     pub fn metrics(&self) -> AttesterMetrics {
         self.shared.metrics()
     }

@@ -1,8 +1,10 @@
 //! The cache of proved patterns.
 //!
-//! The cache has two generations. When the younger is full, the older is dropped, so patterns in use stay cached. It
-//! exists only in memory: a pattern read from disk could not be trusted until it was proved again, which a restarted
-//! prover does anyway on first use.
+//! The cache consists of a young and an old hash table. When the young table is full, it replaces the old table. A hit
+//! moves a pattern to the young table, so patterns in use stay cached.
+//!
+//! The cache is not persisted: a pattern read from disk could not be trusted until it was proved again, which a
+//! restarted prover does anyway on first use.
 
 use std::collections::HashMap;
 
@@ -11,7 +13,8 @@ use ledger::Hash;
 
 use crate::pattern::Pattern;
 
-/// The bytes charged for an entry besides its pattern's heap memory. A hash table that has just grown is 7/16 full.
+/// The bytes charged per cache entry, in addition to the pattern's heap memory. The factor of 3 allows for empty slots,
+/// because a hash table that has just grown is only 7/16 full.
 const ENTRY_OVERHEAD_BYTES: usize = 3 * size_of::<(Pattern, Hash)>();
 
 /// A set of proved patterns with a memory limit.
@@ -25,7 +28,7 @@ pub struct PatternCache {
 #[derive(Debug, Default)]
 struct CacheGeneration {
     digests: HashMap<Pattern, Hash, RandomState>,
-    /// The memory charged to this generation. It does not decrease when an entry is removed, because the hash table
+    /// The bytes charged for this hash table. The value does not decrease when an entry is removed, because the table
     /// does not shrink.
     bytes: usize,
 }
@@ -66,12 +69,12 @@ impl PatternCache {
         (self.young, self.old) = Default::default();
     }
 
-    /// Whether the limit allows this pattern to be cached.
+    /// Returns whether `pattern` is small enough to be cached within the memory limit.
     pub(crate) fn admits(&self, pattern: &Pattern) -> bool {
         entry_bytes(pattern) <= self.generation_bytes_max
     }
 
-    /// Adds a proved pattern that the cache [admits](Self::admits).
+    /// Adds a proved pattern. The caller must first check [`Self::admits`].
     pub(crate) fn insert(&mut self, pattern: &Pattern, digest: Hash) {
         assert!(self.admits(pattern), "the caller checks that the pattern fits");
         if self.young.bytes + entry_bytes(pattern) > self.generation_bytes_max {

@@ -17,7 +17,8 @@ use crate::pattern::Pattern;
 pub struct Decomposition {
     /// The distinct canonical patterns, in order of first use.
     pub patterns: Vec<UsedPattern>,
-    /// The distinct instances that are also proved in full, as a spot check of canonicalisation and the cache.
+    /// The distinct proof obligations selected for a spot check of the pattern cache. They are proved again in full,
+    /// with their concrete values.
     pub audits: Vec<Instance>,
     /// The error, if the evidence is too malformed for all of its obligations to be extracted.
     pub defect: Option<Finding>,
@@ -32,12 +33,13 @@ pub struct UsedPattern {
     pub pattern: Pattern,
     /// The first obligation that has this pattern.
     pub first_instance: Arc<Instance>,
-    /// For each use of the pattern, the first transaction of the obligation that uses it.
+    /// For each proof obligation that uses this pattern, the index of the obligation's first transaction in the batch.
     pub uses: Vec<usize>,
 }
 
 impl Decomposition {
-    /// Decomposes the chunks of a batch. One in `audit_every` log positions is audited, or none if it is 0.
+    /// Decomposes the chunks of a batch into proof obligations. One in every `audit_every` transactions is selected for
+    /// an audit that bypasses the pattern cache; 0 disables audits.
     #[must_use]
     pub fn from_chunks(chunks: &[&Chunk], replay_accepts: bool, audit_every: u64) -> Self {
         let started = Instant::now();

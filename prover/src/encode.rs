@@ -1,5 +1,6 @@
-//! Encodes an obligation as a formula: the facts of the evidence, and the ways in which its claims can differ from the
-//! [rules](crate::rules). If no violation is satisfiable, the claims are right.
+//! Encodes a proof obligation as a formula. The formula assumes the facts in the evidence, and lists the ways in which
+//! the ledger's claimed results could violate the [rules](crate::rules). If no violation is satisfiable, the results
+//! are correct.
 //!
 //! Formulas that the prover solves reuse the same symbol names, so the solver's memory does not grow with the ledger.
 
@@ -19,13 +20,13 @@ use crate::pattern::{
 };
 use crate::rules::{self, ExecutionResult, GroupRun, ObjectUse, RuleCheck};
 
-/// Encodes a pattern for all ids, amounts and positions that fit it.
+/// Encodes a pattern as a formula whose ids, amounts and log positions are symbolic.
 #[must_use]
 pub fn encode(pattern: &Pattern) -> Formula {
     Encoder { formula: Formula::default(), numbers: None, names: &SymbolNames::default() }.encode(pattern)
 }
 
-/// Encodes an obligation in full, with its actual numbers.
+/// Encodes a proof obligation as a formula with its concrete amounts and log positions.
 #[must_use]
 pub fn encode_instance(instance: &Instance) -> Formula {
     encode_named(instance, &SymbolNames::default())
@@ -40,7 +41,7 @@ pub(crate) fn encode_named(instance: &Instance, names: &SymbolNames) -> Formula 
 pub(crate) struct SymbolNames {
     /// The prefix of every symbol that is private to this obligation.
     pub(crate) prefix: String,
-    /// The name of the transaction of each [part](Label::part).
+    /// The symbol name of each transaction in the proof obligation, indexed by [`ViolationLabel::part`].
     pub(crate) transactions: Vec<String>,
 }
 
@@ -91,8 +92,8 @@ impl Encoder<'_> {
         }
     }
 
-    /// Assumes a comparison of symbolic numbers. For actual numbers the solver checks it instead, so an instance's proof cannot be
-    /// vacuous.
+    /// Assumes that the comparison `relation` evaluates to `value`. If the numbers are concrete, the solver checks the
+    /// comparison instead, so that the proof cannot be vacuous.
     fn assume_relation(&mut self, relation: Bool, value: bool) -> Bool {
         let fact = if value { relation.clone() } else { relation.not() };
         match self.numbers {
@@ -102,7 +103,7 @@ impl Encoder<'_> {
         relation
     }
 
-    /// Requires a condition. `cause` describes its violation.
+    /// Adds `condition` as a property that the solver must prove. `cause` is the message to report if it is violated.
     fn require(&mut self, invariant: Invariant, condition: &Bool, cause: &'static str) {
         self.formula.require(ViolationLabel { invariant, part: None, cause }, condition);
     }
@@ -111,11 +112,13 @@ impl Encoder<'_> {
         self.formula.require(ViolationLabel { invariant, part: Some(part), cause }, condition);
     }
 
-    /// A transaction's claimed result. Indexes are [relative](relative_index) to the cited one.
+    /// Encodes the result that the ledger claims for a transaction. Check indexes are [relative](relative_index) to the
+    /// failing check, whose own index is therefore 0.
     fn claimed_result(&mut self, part: usize, claim: ClaimedExecution, state: Int) -> ExecutionResult {
         let name = self.transaction_name(part);
         let code = self.formula.define_int(&format!("{name}_result"), &result_code(claim));
-        // an export spells out the precedence, so that a reader can change a result
+        // For an exported SMT-LIB file, compute the failing validation stage from the result's symbol instead of a
+        // literal, so that the formula stays correct if a user edits the result.
         let stage =
             rules::stage_of(&if self.names.transactions.is_empty() { result_code(claim) } else { code.clone() });
         let stage = self.formula.define_int(&format!("{name}_stage"), &stage);
@@ -132,8 +135,8 @@ impl Encoder<'_> {
             (rules::EXPIRED, self.assume("expired", pattern.expired)),
             (rules::HEAD_UNKNOWN, self.assume("head_unknown", pattern.head_unknown)),
         ];
-        // Insufficient funds depend on outputs that the evidence does not list, so only the rejection's precedence is
-        // checked.
+        // Assume that a claimed rejection for insufficient or fragmented funds is true, and check only its precedence
+        // over other rejections. The evidence does not list the outputs needed to verify it.
         let funds = [rules::INSUFFICIENT_FUNDS, rules::TOO_FRAGMENTED].into_iter();
         let funds =
             funds.filter(|code| pattern.claim == ClaimedExecution::Fails(*code)).map(|code| (code, bool_literal(true)));
@@ -145,7 +148,8 @@ impl Encoder<'_> {
         }));
         let agrees = all(checks.iter().map(|check| claimed.agrees_with(check)));
         self.require(Outcome, &agrees, "its outcome contradicts a deadline or its signed head");
-        // the cited object's history shows that this check fails
+        // Add the check of the output, terms or note that caused the rejection. A separate history obligation proves
+        // that this check fails.
         checks.extend(pattern.cited_role.map(|role| ObjectUse::in_role(role).check(number(0), &number(0))));
         let is_justified = claimed.is_justified(any(checks.iter().map(|check| claimed.cites(check))));
         self.require(Outcome, &is_justified, "it is rejected by a check that it does not fail");
@@ -179,8 +183,8 @@ impl Encoder<'_> {
 
     fn encode_balance(&mut self, pattern: &BalancePattern) {
         let [mut inputs, mut changes, mut outputs, mut before, mut after] = [const { Vec::new() }; 5];
-        // The history obligations show that a transaction succeeds only if its inputs are unspent and its outputs
-        // absent.
+        // Assume that inputs are unspent and outputs do not exist yet. The history obligations prove this for every
+        // successful transaction.
         let [spending, creating] = [(Role::Input, 1), (Role::Created, 0)].map(|(role, state)| {
             (number(state), ObjectUse::in_role(role).apply(&number(state), &bool_literal(true), &number(2)))
         });
@@ -255,8 +259,8 @@ fn result_code(claim: ClaimedExecution) -> Int {
     })
 }
 
-/// Encodes an access index as -1, 0 or 1, relative to the index that a rejection cites. The rules use only that
-/// comparison.
+/// Encodes whether an access comes before (-1), at (0) or after (1) the access that caused the rejection. The rules
+/// need only this comparison, not the actual index.
 fn relative_index(rank: Comparison) -> Int {
     number(match rank {
         Comparison::Less => -1,

@@ -1,4 +1,5 @@
-//! A batch and the lemmas as SMT-LIB 2, for any solver. Each file asks for a counterexample, so `unsat` is a proof.
+//! Exports batches and lemmas as SMT-LIB 2 files for any solver. Each file asks for a counterexample, so `unsat` is a
+//! proof.
 
 use std::collections::HashSet;
 
@@ -18,7 +19,7 @@ An object is an output, the terms of a trade, or a note such as a payment refere
 W if writer W created it, and -W if writer W spent it. A result is 0 (passes), 1 (skipped with its group) or a rejection code.
 Checks run in the order of their stage and then their index, and the first one that fails gives the result.";
 
-/// A file with one `check-sat` command.
+/// An SMT-LIB file with a single `check-sat` command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SmtFile {
     /// The file name, without its extension.
@@ -39,11 +40,11 @@ pub fn lemma_files() -> Vec<SmtFile> {
     files.collect()
 }
 
-/// The whole batch as one formula, with its actual amounts and positions, and without windows or patterns. Calls `progress` with
-/// the number of obligations written so far, and their total.
+/// Exports a whole batch as one SMT-LIB formula with its actual amounts and log positions, without using windows or
+/// patterns. Calls `progress` with the number of obligations written so far and the total number.
 ///
 /// # Errors
-/// If the evidence is too malformed to have all of its obligations.
+/// The evidence is too malformed for all of its obligations to be extracted.
 pub fn batch_file(chunks: &[&Chunk], progress: &dyn Fn(usize, usize)) -> Result<SmtFile, Finding> {
     let (index, mut instances) = (BatchIndex::from_chunks(chunks)?, Vec::new());
     for_each_instance(&index, chunks, false, &mut |instance| instances.push(instance.clone()))?;
@@ -66,7 +67,8 @@ pub fn batch_file(chunks: &[&Chunk], progress: &dyn Fn(usize, usize)) -> Result<
     Ok(script.finish(format!("batch-{batch}")))
 }
 
-/// One file for each pattern that a prover solves for this batch, named by the digest that attestations list.
+/// Exports one SMT-LIB file per pattern in the batch. Each file is named after the pattern's digest, as listed in
+/// attestations.
 ///
 /// # Errors
 /// The evidence is too malformed for all of its obligations to be extracted.
@@ -88,7 +90,8 @@ pub fn pattern_files(chunks: &[&Chunk]) -> Result<Vec<SmtFile>, Finding> {
     defect.map_or_else(|| Ok(files.collect()), Err)
 }
 
-/// A transaction's name, from its log position. Claimed positions are not used, because false evidence can repeat them.
+/// Returns a transaction's SMT-LIB symbol, based on its computed log position. The positions stated in the evidence are
+/// not used, because forged evidence can repeat them.
 fn transaction_symbol(index: &BatchIndex<'_>, transaction: usize) -> String {
     let first = u128::from(index.transactions[0].chunk.before.next.get());
     format!("tx{}", first + u128::try_from(transaction).unwrap_or_default())

@@ -1,32 +1,34 @@
-//! Formulas: named hypotheses, and the violations that must be impossible under them.
+//! SMT formulas for the solver. Each consists of hypotheses, and of rule violations that must be unsatisfiable under
+//! those hypotheses.
 
 use checker::Invariant;
 use z3::ast::{Bool, Int};
 
-/// Identifies a wrong claim.
+/// Describes a possible rule violation: which invariant is violated, where, and why.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ViolationLabel {
     /// The violated property.
     pub invariant: Invariant,
-    /// The index of the history's event, the group's member or the window's access, if the claim is about one.
+    /// The index of the history event, group member or policy access at which the violation occurs, or `None` if it
+    /// concerns the whole proof obligation.
     pub part: Option<usize>,
     /// A description of the violation.
     pub cause: &'static str,
 }
 
-/// Hypotheses, and the violations that would refute the claims.
+/// A solver query: the assumed hypotheses, and the violations that must be unsatisfiable under them.
 #[derive(Debug, Default)]
 pub struct Formula {
     /// The SMT-LIB declarations of the formula's symbols.
     pub declarations: Vec<String>,
     /// The hypotheses that the solver assumes.
     pub assertions: Vec<Bool>,
-    /// All ways in which a claim can be wrong.
+    /// The labelled conditions that would refute the proof if any of them were satisfiable.
     pub violations: Vec<(ViolationLabel, Bool)>,
 }
 
 impl Formula {
-    /// The formula "some claim is wrong".
+    /// Returns the disjunction of all violations, which the solver tries to satisfy.
     pub fn goal(&self) -> Bool {
         any(self.violations.iter().map(|(_, violation)| violation.clone()))
     }

@@ -20,7 +20,8 @@ pub struct GraphNode {
     pub sequence: Sequence,
     /// The name of the claimed rejection reason, if the transaction was rejected.
     pub rejected: Option<&'static str>,
-    /// The transaction that used the output, terms or note first, if this one was rejected for that.
+    /// If this transaction was rejected because of a conflict, the transaction that used the output, terms or note
+    /// first.
     pub lost_to: Option<TransactionId>,
     /// The length of the longest chain of transactions that must precede this transaction.
     pub level: usize,
@@ -33,23 +34,23 @@ pub struct GraphNode {
 pub struct Graph {
     /// The transactions in order.
     pub nodes: Vec<GraphNode>,
-    /// The conflicts between transactions, which are numbered from 0.
+    /// The conflicts between transactions. Each transaction is identified by its index in `nodes`.
     pub conflicts: Vec<Conflict>,
     /// The longest chain of dependent transactions, in order.
     pub critical_path: Vec<usize>,
-    /// Number of transactions in the largest level.
+    /// The largest number of transactions at the same dependency depth, which could run in parallel.
     pub width: usize,
-    /// Number of levels.
+    /// The number of dependency levels, which is the depth of the graph.
     pub levels: usize,
     /// Number of connected components.
     pub components: usize,
 }
 
 impl Graph {
-    /// The graph of a chunk.
+    /// Builds the dependency graph of a chunk.
     ///
     /// # Errors
-    /// The evidence does not list every output that its transactions name.
+    /// The evidence does not list every output that its transactions access.
     pub fn from_chunk(chunk: &Chunk) -> Result<Self, checker::Finding> {
         let index = BatchIndex::from_chunks(&[chunk])?;
         let components = index.components();
@@ -92,8 +93,9 @@ fn node(entry: &Entry) -> GraphNode {
     GraphNode { transaction: entry.id(), sequence: entry.sequence, rejected, lost_to, level: 0, component: 0 }
 }
 
-/// Adds a read of each signer's policy, even an absent one, and the write of a change. The analysis only compares names, and
-/// treats proposed terms as read and settled terms as written, so each policy gets a name among the terms.
+/// Adds signing policy accesses to `effects`: a read for each signer, even if it has no policy, and a write for a
+/// policy change. Each policy is represented by a synthetic terms id, because the dependency analysis treats proposed
+/// terms as reads and settled terms as writes.
 fn with_policies(mut effects: Effects, entry: &Entry) -> Effects {
     let name = |party: &Party| TermsId::from_bytes(tagged_hash(b"seriatim pgraph.", &[party.as_bytes()]));
     effects.proposed.extend(entry.received.transaction().body.signers.iter().map(name));
@@ -101,8 +103,8 @@ fn with_policies(mut effects: Effects, entry: &Entry) -> Effects {
     effects
 }
 
-/// The outputs that a transaction names. For a command, these are the chosen outputs of the claim and those that it
-/// created.
+/// Returns the outputs that a transaction consumes, reads and creates. For a committed command, these are taken from
+/// the evidence, because the ledger selected the inputs.
 fn effects(chunk: &Chunk, entry: &Entry) -> Effects {
     let body = &entry.received.transaction().body;
     let (Intent::Command(_), RecordedOutcome::Committed { chosen }) = (&body.intent, &entry.outcome) else {

@@ -1,5 +1,5 @@
-//! An index of a batch: the objects that each transaction names, the mentions of each object, and the connected components that
-//! they form. It spans all chunks of the batch.
+//! Indexes all chunks of a batch: the objects (outputs, terms and notes) that each transaction accesses, the history of
+//! each object, and the connected components of dependent transactions.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
@@ -14,11 +14,11 @@ use crate::pattern::Role;
 #[derive(Debug, Default)]
 pub(crate) struct BatchIndex<'a> {
     pub(crate) transactions: Vec<IndexedTransaction<'a>>,
-    /// The transactions of each unit, which is a single transaction or an atomic group.
+    /// The range of transaction indexes for each submission, which is a single transaction or an atomic group.
     pub(crate) units: Vec<Range<usize>>,
     /// The outputs, terms and notes that the batch refers to, sorted by first mention.
     pub(crate) objects: Vec<IndexedObject<'a>>,
-    /// Every mention of an object, in log order.
+    /// Every occurrence of an output, terms or note in the evidence, in log order.
     mentions: Vec<Mention<'a>>,
     /// Maps output ids to object indexes. Empty if no lookup by id is needed, because the batch has one chunk and no
     /// command.
@@ -37,7 +37,7 @@ pub(crate) struct IndexedTransaction<'a> {
 #[derive(Debug)]
 pub(crate) struct IndexedObject<'a> {
     pub(crate) name: ObjectName<'a>,
-    /// The indexes of the object's first and last mention.
+    /// The indexes in `BatchIndex::mentions` of the object's first and last occurrence in the evidence.
     mentions: Option<(usize, usize)>,
 }
 
@@ -45,7 +45,7 @@ pub(crate) struct IndexedObject<'a> {
 pub(crate) enum ObjectName<'a> {
     /// An output, with its entry in the first chunk that touches it.
     Output(&'a Touched),
-    /// Terms or a note, by the key under which the ledger records its use.
+    /// A set of trade terms or a note, identified by the key under which the ledger records its use.
     Key(TermsId),
 }
 
@@ -53,15 +53,16 @@ pub(crate) enum ObjectName<'a> {
 struct Mention<'a> {
     object: usize,
     kind: MentionKind<'a>,
-    /// The object's next mention, or 0 if this is the last.
+    /// The index of the same object's next occurrence in the evidence, or 0 if there is none.
     next: usize,
 }
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum MentionKind<'a> {
-    /// A transaction names the object, at this index among its [accesses](BatchIndex::accesses).
+    /// A transaction accesses the object. `index` is the position among that transaction's
+    /// [accesses](BatchIndex::accesses).
     Access { transaction: usize, index: usize, role: Role },
-    /// A chunk lists this state at its start or end.
+    /// The output's state as recorded in the evidence at the start or end of a chunk.
     Listed(&'a Fate),
 }
 
@@ -71,7 +72,8 @@ impl<'a> BatchIndex<'a> {
         let entries = || chunks.iter().flat_map(|chunk| &chunk.entries);
         let (count, listed) = (entries().count(), chunks.iter().map(|chunk| chunk.touched.len()).sum());
         let needs_ids = chunks.len() > 1 || entries().any(is_command);
-        // Early protocols let terms settle repeatedly. Evidence has no protocol number, but each of these implies a later one.
+        // Infer whether the ledger enforces that terms settle only once, because the evidence has no protocol version.
+        // Notes, signing policies and `TermsSettled` rejections occur only in protocol versions that have this rule.
         let implies_rule = |entry: &Entry| {
             !entry.received.transaction().body.notes.is_empty()
                 || matches!(entry.outcome, RecordedOutcome::Rejected(Rejection::TermsSettled { .. }))
@@ -111,7 +113,8 @@ impl<'a> BatchIndex<'a> {
         Ok(index)
     }
 
-    /// Returns the object for an output. If an earlier chunk has listed it, its prior state is only a claim.
+    /// Adds an output to the index, and returns its object index. If an earlier chunk already listed the output, this
+    /// chunk's initial state is added to the output's history, so that it is verified rather than assumed.
     fn add_listed_output(&mut self, output: &'a Touched, needs_ids: bool) -> Result<usize, Finding> {
         let new = self.objects.len();
         let object = if needs_ids { *self.outputs.entry(&output.id).or_insert(new) } else { new };
@@ -170,7 +173,7 @@ impl<'a> BatchIndex<'a> {
         }
     }
 
-    /// Adds an access to the last transaction.
+    /// Records that the most recently added transaction accesses `object` in the given role.
     fn add_access(&mut self, object: usize, role: Role) {
         let transaction = self.transactions.len() - 1;
         let index = self.transactions[transaction].mentions.len();
@@ -203,21 +206,21 @@ impl<'a> BatchIndex<'a> {
         })
     }
 
-    /// The outputs that a transaction names in one role.
+    /// Returns the outputs that a transaction accesses in the given role.
     pub(crate) fn outputs(&self, transaction: usize, role: Role) -> impl Iterator<Item = &'a Touched> {
         self.accesses(transaction)
             .filter(move |(_, other)| *other == role)
             .filter_map(|(object, _)| self.output(object))
     }
 
-    /// The mentions of an object, in log order.
+    /// Returns the accesses and recorded states of an output, terms or note, in log order.
     pub(crate) fn history(&self, object: usize) -> impl Iterator<Item = MentionKind<'a>> {
         let first = self.objects[object].mentions.map(|(first, _)| &self.mentions[first]);
         std::iter::successors(first, |mention| (mention.next > 0).then(|| &self.mentions[mention.next]))
             .map(|it| it.kind)
     }
 
-    /// The transactions that name an object, in log order.
+    /// Returns the transactions that access an output, terms or note, in log order.
     pub(crate) fn accessors(&self, object: usize) -> impl Iterator<Item = (usize, Role)> {
         self.history(object).filter_map(|mention| match mention {
             MentionKind::Access { transaction, role, .. } => Some((transaction, role)),
@@ -225,8 +228,9 @@ impl<'a> BatchIndex<'a> {
         })
     }
 
-    /// The number of each unit's component, in order of first appearance. Two units are linked if both name an object or a policy
-    /// that a transaction of the batch would write.
+    /// Returns the connected component of each submission (a transaction or atomic group), numbered in order of first
+    /// appearance. Two submissions are connected if they share an output, terms, note or policy that the batch attempts
+    /// to write.
     pub(crate) fn components(&self) -> Vec<usize> {
         let mut sets = DisjointSets::new(self.units.len());
         let unit = |(transaction, _): (usize, Role)| self.transactions[transaction].unit;
@@ -283,7 +287,7 @@ impl DisjointSets {
         self.parents[a.max(b)] = a.min(b);
     }
 
-    /// The number of each member's set.
+    /// Numbers the disjoint sets from 0, and returns the set index of each member.
     fn into_numbers(self) -> Vec<usize> {
         let (mut numbers, mut sets) = (Vec::with_capacity(self.parents.len()), 0);
         for (member, parent) in self.parents.into_iter().enumerate() {

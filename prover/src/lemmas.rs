@@ -1,9 +1,9 @@
 //! The theorem behind every attestation: if a batch's obligations hold, the batch is linearizable and preserves the ledger's
 //! invariant.
 //!
-//! A state maps every object to its state, and a transaction maps every object to its role. The lemmas therefore hold for any
-//! number of inputs and outputs, and for all ids, amounts and positions. Each is the base or the step of an induction, which
-//! `docs/concepts/proofs.md` describes.
+//! The ledger state and each transaction are modelled as functions over all objects (outputs, terms and notes). The
+//! lemmas therefore hold for any number of inputs and outputs, and for all ids, amounts and positions. Each lemma is
+//! the base case or the step of an induction, which `docs/concepts/proofs.md` describes.
 
 mod invariant;
 mod serial;
@@ -17,7 +17,7 @@ use crate::solver::{ObligationSolver, SolverResult, SolverSettings};
 /// A statement about all states and transactions.
 #[derive(Debug)]
 pub struct Lemma {
-    /// A name that is valid in a file name.
+    /// The lemma's name, which must be usable in a file name.
     pub name: &'static str,
     /// The lemma's statement in plain English.
     pub statement: &'static str,
@@ -46,12 +46,13 @@ pub fn lemmas() -> Vec<Lemma> {
     ]
 }
 
-/// Proves the lemmas on the first call in a process, and returns their number.
+/// Proves the lemmas on the first call in a process, and returns how many were proved.
 ///
 /// # Errors
 /// If the solver refutes a lemma or cannot decide it.
 pub fn prove_once() -> Result<usize, String> {
-    // Z3's context belongs to a thread. A separate one keeps the first prover of a process identical to the later ones.
+    // Prove the lemmas on a separate thread. Z3's context is thread-local, so this leaves the first prover of a process
+    // in the same state as later provers.
     static RESULT: LazyLock<Result<usize, String>> = LazyLock::new(|| {
         let proving = std::thread::spawn(|| prove(&lemmas(), SolverSettings::default()));
         proving.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
@@ -59,7 +60,7 @@ pub fn prove_once() -> Result<usize, String> {
     RESULT.clone()
 }
 
-/// Proves these lemmas, and returns their number.
+/// Proves `lemmas`, and returns how many were proved.
 ///
 /// # Errors
 /// The solver refutes a lemma or cannot decide it.

@@ -1,5 +1,5 @@
-//! The prover: has Z3 prove that each batch is linearizable. Lemmas, proved once, reduce that to small obligations, and
-//! obligations with the same pattern share one proof.
+//! Proves with Z3 that each batch is linearizable. Lemmas, which are proved once, reduce linearizability to small proof
+//! obligations, and obligations with the same pattern share one proof.
 //!
 //! ```text
 //! rules ─► lemmas ─► Z3, at startup

@@ -15,36 +15,39 @@ use self::history::HistoryPattern;
 use self::policies::{PolicyOrderPattern, QuorumPattern, TransitionPattern};
 use crate::version::solver_version;
 
-/// Identifies the rules, the lemmas, the patterns and their encoding. A test pins each version to a digest of its lemmas.
+/// The version of the rules, lemmas, patterns and their encoding. A test pins each version to a digest of its lemmas.
 pub const ENCODER_VERSION: u16 = 6;
 
 /// The structure of one proof obligation.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize)]
 pub enum Pattern {
-    /// Each claim about an object agrees with the state that the earlier transactions left.
+    /// Proves that each access to an output, terms or note agrees with the state left by earlier transactions.
     History(HistoryPattern),
-    /// A transaction's claimed result agrees with its stateless checks.
+    /// Proves that a transaction's claimed result agrees with its stateless checks.
     Transaction(TransactionPattern),
-    /// A transaction comes after every transaction that its stamp and signed head show to have completed.
+    /// Proves real-time order: a transaction is sequenced after every transaction that was applied before it arrived,
+    /// or that its signed head includes.
     Order(OrderPattern),
-    /// A transaction changes the unspent total of one asset only by its supply change.
+    /// Proves that a transaction changes an asset's unspent total only by its supply change.
     Balance(BalancePattern),
-    /// The outcomes of an atomic group follow from the results of its members.
+    /// Proves that the outcomes of an atomic group follow from the results of its members.
     Group(GroupPattern),
-    /// Each access to a party's policy observes the latest earlier write.
+    /// Proves that each access to a party's signing policy observes the latest earlier write.
     PolicyOrder(PolicyOrderPattern),
-    /// The keys that signed for a party satisfy its policy.
+    /// Proves that the keys that signed for a party satisfy its signing policy.
     Quorum(QuorumPattern),
-    /// A policy change applies to the party's state, and has the claimed effect.
+    /// Proves that a signing policy change is valid in the party's state, and has the claimed effect.
     Transition(TransitionPattern),
 }
 
 impl Pattern {
-    /// Visits patterns of bounded size that together prove this one.
+    /// Reduces this pattern to canonical patterns of bounded size, and calls `visit` with each. Proving all of them
+    /// proves `self`.
     ///
     /// * A long history is divided into windows.
-    /// * Equal terms of a balance occur only as their sum, which has the same sign as each of them.
-    /// * Adjacent equal members of a group are merged, because they are on the same side of its only failing member.
+    /// * Amounts of the same kind and sign in a balance are replaced by their sum, which has that same sign.
+    /// * Adjacent identical members of an atomic group are merged. This is sound because at most one member fails, so
+    ///   they either all precede it or all follow it.
     /// * The other patterns are already canonical.
     pub fn for_each_canonical(&self, mut visit: impl FnMut(&Self)) {
         match self {
@@ -66,7 +69,7 @@ impl Pattern {
         }
     }
 
-    /// The number of transactions that the pattern relates.
+    /// Returns the number of transactions that the pattern covers.
     pub(crate) fn transaction_count(&self) -> usize {
         match self {
             Self::History(pattern) => pattern.events.iter().filter_map(|event| event.access()).count(),
@@ -82,7 +85,7 @@ impl Pattern {
         Hash::from_bytes(tagged_hash(b"seriatim pattern", &[&bytes]))
     }
 
-    /// The heap memory of a clone, in bytes.
+    /// Returns the heap memory that a clone of this pattern would use, in bytes.
     pub(crate) fn heap_bytes(&self) -> usize {
         match self {
             Self::History(pattern) => size_of_val(pattern.events.as_slice()),
@@ -120,16 +123,16 @@ pub struct TransactionPattern {
     pub expired: bool,
     /// Whether the transaction was signed with a head that the ledger does not have.
     pub head_unknown: bool,
-    /// The distinct ways in which inputs cannot be unlocked at the log time, each with the input's index relative to
-    /// the input that the rejection cites.
+    /// The ways in which the transaction unlocks allocations too early or too late, without duplicates. Each entry also
+    /// records whether its input comes before, at or after the input that caused the rejection.
     pub untimely_inputs: Vec<(Comparison, Expiry)>,
     /// The transaction's claimed result.
     pub claim: ClaimedExecution,
-    /// The role of the object that the transaction's rejection cites, if any.
+    /// The role of the output, terms or note that caused the transaction's rejection, if any.
     pub cited_role: Option<Role>,
 }
 
-/// The claimed result of executing one transaction, regardless of later members of its group.
+/// The result that the ledger claims for executing one transaction, before any rollback of its atomic group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize)]
 pub enum ClaimedExecution {
     /// The transaction passes every check.
@@ -140,18 +143,18 @@ pub enum ClaimedExecution {
     Skipped,
 }
 
-/// How an object's index in a transaction compares with the index of the object that the transaction's rejection cites.
+/// The position of an access within a transaction, relative to the access that caused the transaction's rejection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize)]
 pub enum Comparison {
-    /// The object comes before the cited object, or no object is cited.
+    /// The access precedes the access that caused the rejection, or no access caused a rejection.
     Less,
-    /// The object is the one that the rejection cites.
+    /// This access caused the transaction's rejection.
     Equal,
-    /// The object comes after the cited object.
+    /// The access follows the access that caused the rejection.
     Greater,
 }
 
-/// How a transaction uses an object.
+/// The way in which a transaction uses an output, terms or a note.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize)]
 pub enum Role {
     /// The transaction consumes the output.
@@ -187,48 +190,50 @@ pub enum Expiry {
     TooLate,
 }
 
-/// Which of a transaction's stamps are greater than its log position.
+/// The pattern for proving real-time order. It records how a transaction's stamps and signed head compare with its log
+/// position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize)]
 pub struct OrderPattern {
-    /// Whether the first free log position is greater than the transaction's position, which means that the position is
-    /// already taken.
+    /// Whether an earlier transaction already occupies this transaction's log position.
     pub next_exceeds_position: bool,
     /// Whether the invocation stamp (the number of transactions applied when this one arrived) is greater than the
     /// transaction's log position.
     pub stamp_exceeds_position: bool,
-    /// Whether the response stamp is greater than the transaction's log position; `None` if the stamp is unknown.
+    /// Whether the number of transactions applied at the time of the response exceeds the transaction's log position,
+    /// or `None` if that number is unknown.
     pub response_exceeds_position: Option<bool>,
-    /// For a transaction with a signed head: whether the head's size is greater than the transaction's log position,
-    /// and the claimed result, which shows whether the ledger accepted the head.
+    /// Whether the size of the head that the transaction signed exceeds the transaction's log position, or `None` if it
+    /// signed no head. The accompanying result shows whether the ledger accepted that head.
     pub head_exceeds_position: Option<(bool, ClaimedExecution)>,
 }
 
-/// The amounts of one asset in one transaction.
+/// The pattern for proving that one transaction conserves one asset.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize)]
 pub struct BalancePattern {
-    /// Inputs and the supply change add up to the outputs. This is a stateless check, computed outside the solver.
+    /// Whether the inputs and the supply change add up to the outputs. This stateless check is computed outside the
+    /// solver.
     pub conserved: bool,
     /// One term for each input, output and supply change of the asset.
     pub terms: Vec<Term>,
 }
 
-/// One amount of a balance.
+/// One amount in a transaction's balance equation: an input, an output or a supply change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize)]
 pub struct Term {
-    /// Where the amount comes from or goes to.
+    /// Whether the amount is an input, an output or a supply change.
     pub flow: Flow,
-    /// The amount is below zero.
+    /// Whether the amount is negative.
     pub negative: bool,
 }
 
-/// The source or destination of an amount.
+/// Whether an amount in a balance equation is an input, an output or a supply change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize)]
 pub enum Flow {
     /// A consumed output.
     Input,
     /// A supply change.
     Supply {
-        /// The asset's issuer is a signer.
+        /// Whether the asset's issuer has signed the transaction.
         issuer_signs: bool,
     },
     /// A created output.
@@ -238,13 +243,13 @@ pub enum Flow {
     },
 }
 
-/// The members of an atomic group.
+/// The pattern for proving that the transactions of an atomic group commit or fail together.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize)]
 pub struct GroupPattern {
-    /// Whether all members are present.
+    /// Whether the batch contains all transactions of the atomic group.
     pub completeness: Completeness,
-    /// The members in order. At most one of them [fails](Claim::Fails), and only those after it are skipped, unless the
-    /// group is not complete.
+    /// The atomic group's members, in order. In a complete group, at most one member [fails](ClaimedExecution::Fails),
+    /// and only the members after it are skipped.
     pub members: Vec<MemberPattern>,
 }
 
@@ -253,13 +258,14 @@ pub struct GroupPattern {
 pub enum Completeness {
     /// The batch contains all members of the group.
     Complete,
-    /// The member with this index is the first that was sequenced earlier, so the rest cannot be executed.
+    /// Some members were already sequenced, so the rest of the group cannot be executed. Contains the index of the
+    /// first such member.
     PartlySequenced(u16),
     /// Members are missing or out of order.
     Broken,
 }
 
-/// A member of an atomic group.
+/// The claimed result and recorded outcome of one transaction in an atomic group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize)]
 pub struct MemberPattern {
     /// The claimed result of executing the member.

@@ -33,8 +33,8 @@ use crate::version::solver_version;
 pub struct ProverSettings {
     /// The memory limit of the pattern cache. A pattern takes about 250 bytes.
     pub cache_bytes_max: usize,
-    /// One in this many transactions is audited: proved in full and with its actual amounts, bypassing the cache.
-    /// 0 disables audits.
+    /// The interval, in transactions, between spot checks of the pattern cache, or 0 to disable them. A spot check
+    /// proves one transaction in full with its actual amounts.
     pub audit_every: u64,
     /// The limits of the solver.
     pub solver: SolverSettings,
@@ -57,7 +57,8 @@ pub struct SolverReport {
     pub statistics: ProofStatistics,
     /// The result and duration of each solver query, in order.
     pub queries: Vec<TimedQuery>,
-    /// The batch's transactions for which the solver was called, because of a cache miss or an audit.
+    /// The indexes of the batch's transactions for which the solver was called, because of a cache miss or a spot
+    /// check.
     pub solved_entries: BTreeSet<usize>,
 }
 
@@ -68,7 +69,8 @@ pub struct TimedQuery {
     pub pattern: Hash,
     /// Number of transactions in the pattern.
     pub transactions: usize,
-    /// Whether this was an audit: a known pattern, proved again with its real amounts.
+    /// Whether this query was a spot check of the cache, in which a known pattern is proved again with concrete
+    /// amounts.
     pub audit: bool,
     /// Whether the pattern was proved.
     pub proved: bool,
@@ -76,12 +78,12 @@ pub struct TimedQuery {
     pub duration: Duration,
 }
 
-/// The findings of both the linear checker and the solver.
+/// The findings of both the replay and the solver about a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProofReport {
     /// The combined verdict, which is "proved" only if both the replay and the solver accept the batch.
     pub verdict: Verdict,
-    /// The linear checker's verdict.
+    /// The verdict of the independent checker's replay.
     pub replay_verdict: Verdict,
     /// The solver's verdict.
     pub solver_verdict: Verdict,
@@ -154,7 +156,7 @@ impl Prover {
         ProofReport { verdict, replay_verdict, solver_verdict, patterns, statistics, queries }
     }
 
-    /// Like [`Self::solve_batch`], for a batch of one chunk.
+    /// Checks a single-chunk batch with the solver only; see [`Self::solve_batch`].
     pub fn solve_chunk(&mut self, chunk: &Chunk, replay_accepts: bool) -> SolverReport {
         self.solve_batch(&[chunk], replay_accepts)
     }
@@ -165,7 +167,7 @@ impl Prover {
         self.solve_decomposed(chunks, &Decomposition::from_chunks(chunks, replay_accepts, self.audit_every))
     }
 
-    /// Like [`Self::solve_batch`], for a batch that is already decomposed.
+    /// Checks a batch with the solver only, using the proof obligations in `decomposition`.
     pub(crate) fn solve_decomposed(&mut self, chunks: &[&Chunk], decomposition: &Decomposition) -> SolverReport {
         let (started, before) = (Instant::now(), self.solver.statistics());
         let mut report = SolverReport {
@@ -205,13 +207,15 @@ impl Prover {
             self.prove_pattern(chunks, used, report)?;
         }
         for instance in &decomposition.audits {
-            // a failed audit contradicts a cached proof, so no other one is trusted either
+            // Clear the cache if a spot check fails. The failure contradicts a cached proof, so no cached proof can be
+            // trusted.
             self.audit(chunks, instance, report).inspect_err(|_| self.cache.clear())?;
         }
         decomposition.defect.clone().map_or(Ok(()), Err)
     }
 
-    /// Proves a canonical pattern for each use until it is cached.
+    /// Proves and caches a canonical pattern, unless it is already cached. A pattern that is too large to cache is
+    /// proved once per use.
     fn prove_pattern(
         &mut self,
         chunks: &[&Chunk],
@@ -234,13 +238,16 @@ impl Prover {
                 SolverResult::Proved => report.patterns.insert(digest),
                 SolverResult::Unknown(reason) => return Err(undecided(chunks, first, &reason)),
                 SolverResult::Refuted(_) => {
-                    // only the full instance shows which transaction is concerned
+                    // Solve the concrete obligation to identify the offending transaction, which the pattern does not
+                    // show.
                     self.prove_instance(chunks, first)?;
                     return Err(undecided(chunks, first, "a counterexample to its pattern was not confirmed"));
                 }
             };
             if self.cache.admits(pattern) {
-                // Comparisons of numbers could contradict each other, which would make the proof vacuous. Other facts cannot.
+                // Before caching the pattern, also prove it with concrete numbers. This shows that its numeric
+                // assumptions are satisfiable, so that the proof is not vacuous. Its other assumptions are always
+                // satisfiable.
                 if !first.numbers.is_empty() {
                     self.prove_instance(chunks, first)?;
                 }
@@ -261,7 +268,7 @@ impl Prover {
         proved
     }
 
-    /// Proves an obligation in full and with its actual numbers.
+    /// Proves one obligation with its concrete amounts and log positions, bypassing the pattern cache.
     fn prove_instance(&mut self, chunks: &[&Chunk], instance: &Instance) -> Result<(), Finding> {
         match self.solver.decide(&encode_instance(instance)) {
             SolverResult::Proved => Ok(()),

@@ -33,8 +33,8 @@ pub(crate) const TOO_FRAGMENTED: u16 = 211;
 const TERMS_SETTLED: u16 = 213;
 const NOTE_REPEATED: u16 = 214;
 
-/// The rejection codes of each stage of checks, by precedence. Stages are numbered from 1. Within a stage, checks
-/// follow the sequence in which the transaction lists its objects.
+/// The rejection codes, grouped into validation stages in order of precedence. Stages are numbered from 1. Within a
+/// stage, inputs and other objects are checked in the order in which the transaction lists them.
 const CHECK_STAGES: [&[u16]; 11] = [
     &[EXPIRED],
     &[HEAD_UNKNOWN],
@@ -49,7 +49,8 @@ const CHECK_STAGES: [&[u16]; 11] = [
     &[SUCCESS],
 ];
 
-/// The stage at which a transaction with this result stops, or 0 if no execution has that result.
+/// Returns the 1-based position in [`CHECK_STAGES`] of a result code, or 0 if executing a transaction cannot produce
+/// that code.
 pub(crate) fn stage_of(code: &Int) -> Int {
     let literal = code.as_i64();
     let is_code =
@@ -75,32 +76,33 @@ pub(crate) fn is_spent(state: &Int) -> Bool {
     state.lt(0)
 }
 
-/// One check of a transaction.
+/// The symbolic form of one validation check on a transaction.
 pub(crate) struct RuleCheck {
-    /// Whether the transaction has this check.
+    /// The condition that this check applies to the transaction.
     pub(crate) exists: Bool,
     pub(crate) stage: Int,
     pub(crate) index: Int,
     /// [`SUCCESS`], or the code of the rejection.
     pub(crate) code: Int,
-    /// The state that a rejection reports, which identifies the winner of a race. 0 if the check reads no state.
+    /// The state of the output, terms or note that this check reads, or 0 if it reads none. In a rejection, this state
+    /// identifies the conflicting transaction.
     pub(crate) state: Int,
 }
 
 impl RuleCheck {
-    /// A check that reads no object.
+    /// Creates a check that reads no output, terms or note, and that rejects with `code` if `fails` holds.
     pub(crate) fn stateless(code: u16, index: Int, fails: &Bool) -> Self {
         let (stage, code) = (stage_of(&number(code)), if_then_else(fails, &number(code), &number(SUCCESS)));
         Self { exists: bool_literal(true), stage, index, code, state: number(0) }
     }
 }
 
-/// The result of a transaction, which is that of its first failing check. A result is right if it
-/// [agrees with](Self::agrees_with) every check and [is justified](Self::is_justified).
+/// The symbolic result of a transaction, which is determined by its first failing check. A result is correct if
+/// [`Self::is_justified`] holds, and [`Self::agrees_with`] holds for every check.
 #[derive(Clone)]
 pub(crate) struct ExecutionResult {
     pub(crate) code: Int,
-    /// The [stage](stage_of) of the code.
+    /// The [validation stage](stage_of) that produces `code`.
     pub(crate) stage: Int,
     pub(crate) index: Int,
     pub(crate) state: Int,
@@ -115,18 +117,18 @@ impl ExecutionResult {
         self.stage.gt(0)
     }
 
-    /// Whether the transaction got past the check of its signed head.
+    /// Returns the condition that the transaction passed the check of its signed head.
     pub(crate) fn accepts_head(&self) -> Bool {
         self.stage.gt(stage_of(&number(HEAD_UNKNOWN)))
     }
 
-    /// Whether the transaction stopped at this check.
+    /// Returns the condition that this result reports `check` as the first failing check.
     pub(crate) fn cites(&self, check: &RuleCheck) -> Bool {
         all([check.exists.clone(), check.stage.eq(&self.stage), check.index.eq(&self.index)])
     }
 
-    /// Returns the condition that `check` succeeds if it precedes the cited check, and fails as reported if it is the
-    /// cited check.
+    /// Returns the condition that this result is consistent with `check`: checks before the reported failure must
+    /// succeed, and the failing check must give the reported code and state.
     pub(crate) fn agrees_with(&self, check: &RuleCheck) -> Bool {
         let is_earlier =
             any([check.stage.lt(&self.stage), all([check.stage.eq(&self.stage), check.index.lt(&self.index)])]);
@@ -136,15 +138,16 @@ impl ExecutionResult {
         ])
     }
 
-    /// A rejection must cite one of the transaction's checks.
+    /// Returns the condition that this result is a success, a skip, or a rejection by one of the transaction's own
+    /// checks.
     pub(crate) fn is_justified(&self, cites_a_check: Bool) -> Bool {
         any([self.passes(), self.code.eq(number(SKIPPED)), all([self.is_executed(), cites_a_check])])
     }
 }
 
-/// How a transaction uses an object.
+/// The symbolic conditions under which a transaction reads, spends or creates an object (an output, terms or a note).
 pub(crate) struct ObjectUse {
-    /// The object must be unspent.
+    /// The condition that the transaction reads the object, and therefore requires it to be unspent.
     pub(crate) reads: Bool,
     pub(crate) spends: Bool,
     pub(crate) creates: Bool,
@@ -154,8 +157,8 @@ pub(crate) struct ObjectUse {
 }
 
 impl ObjectUse {
-    /// Builds the use from `has_role`, which gives the condition for each role. If no condition holds, the transaction
-    /// does not access the object.
+    /// Creates an `ObjectUse` from `has_role`, which gives the condition for each role. If no condition holds, the
+    /// transaction does not access the object.
     pub(crate) fn from_roles(has_role: &dyn Fn(Role) -> Bool) -> Self {
         let readers = [
             (has_role(Role::Input), INPUT_UNKNOWN, INPUT_SPENT),
@@ -188,27 +191,30 @@ impl ObjectUse {
         RuleCheck { exists: self.reads.clone(), stage: self.stage.clone(), index, code, state: state.clone() }
     }
 
-    /// An output does not exist before the transaction that creates it.
+    /// Returns the condition that, if the transaction creates the output, the output does not exist in `state`.
     pub(crate) fn is_new(&self, state: &Int) -> Bool {
         implies(&self.creates, is_absent(state))
     }
 
-    /// The object's state after the transaction `writer`.
+    /// Returns the object's state after executing the transaction whose id is `writer`.
     pub(crate) fn apply(&self, state: &Int, passes: &Bool, writer: &Int) -> Int {
         let unless_created = if_then_else(&all([passes.clone(), self.spends.clone()]), &writer.unary_minus(), state);
         if_then_else(&all([passes.clone(), self.creates.clone()]), writer, &unless_created)
     }
 }
 
-/// The progress of an atomic group. A single transaction is a complete group of one.
+/// The symbolic state of an atomic group while its members execute. A standalone transaction is treated as a group with
+/// one member.
 #[derive(Clone)]
 pub(crate) struct GroupRun {
-    /// The group is complete, and no member has failed so far. If that holds after the last member, the group commits.
+    /// The condition that all members of the atomic group are present and none has failed so far. The group commits if
+    /// this holds after its last member.
     pub(crate) is_running: Bool,
 }
 
 impl GroupRun {
-    /// A member is executed exactly if its group is still running.
+    /// Returns the condition that a member's result `code` is [`SKIPPED`] if and only if its atomic group has failed or
+    /// is incomplete.
     pub(crate) fn permits(&self, code: &Int) -> Bool {
         code.eq(number(SKIPPED)).eq(self.is_running.not())
     }
@@ -221,24 +227,27 @@ impl GroupRun {
         Self { is_running: all([self.is_running.clone(), passes(code)]) }
     }
 
-    /// An object's state after a member in serial execution. The member that fails restores the state from before the group.
+    /// Returns an object's state after one group member executes: `before_group` if that member fails, and `applied`
+    /// otherwise.
     pub(crate) fn state_after(&self, code: &Int, applied: &Int, before_group: &Int) -> Int {
         if_then_else(&self.fails_at(code), before_group, applied)
     }
 }
 
-/// An object's state as derived from its own history. The history omits group members that do not access the object, so
-/// a rollback is inferred from the recorded outcome.
+/// The state of an output, terms or note, derived only from the transactions that access it. Other members of their
+/// atomic groups are not considered, so a rollback is inferred from the recorded outcome.
 #[derive(Clone)]
 pub(crate) struct DerivedState {
-    /// The state that committed transactions have left.
+    /// The object's state after the transactions that have committed so far.
     pub(crate) committed: Int,
-    /// The state that the last access left for later members of its group.
+    /// The object's state after its latest access, which may be uncommitted. Only later members of the same atomic
+    /// group see this state.
     pub(crate) tentative: Int,
 }
 
 impl DerivedState {
-    /// The state that an access sees. It `continues` if it is executed, and the previous access belongs to the same group.
+    /// Returns the state that an access reads: the tentative state if the previous access belongs to the same running
+    /// atomic group, and the committed state otherwise.
     pub(crate) fn visible(&self, continues: &Bool) -> Int {
         if_then_else(continues, &self.tentative, &self.committed)
     }
@@ -265,13 +274,13 @@ pub(crate) fn may_create(amount: &Int, references_grant: Bool) -> Bool {
     any([amount.ge(0), references_grant])
 }
 
-/// Returns the condition that the log position `other` precedes `position` if it is among the first `seen`
-/// transactions, which a stamp or signed head shows to have completed.
+/// Returns the condition that `other < seen` implies `other < position`. In other words, a transaction follows every
+/// transaction covered by its stamp or signed head.
 pub(crate) fn follows_seen(position: &Int, seen: &Int, other: &Int) -> Bool {
     implies(&other.lt(seen), other.lt(position))
 }
 
-/// A node responds only after it has applied the transaction.
+/// Returns the condition that the node responded only after it had applied the transaction at `position`.
 pub(crate) fn responds_after(position: &Int, responded: &Int) -> Bool {
     position.lt(responded)
 }

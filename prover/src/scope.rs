@@ -1,4 +1,4 @@
-//! Counts what the obligations of a batch cover, for reports.
+//! Counts the outputs, atomic groups and other items that a batch's proof obligations cover, for reports.
 
 use checker::{Chunk, Finding};
 
@@ -11,21 +11,22 @@ pub struct ProofScope {
     pub outputs: usize,
     /// The number of outputs that more than one transaction touches.
     pub shared_outputs: usize,
-    /// The terms and notes that can be used only once.
+    /// The number of single-use terms and notes that the batch refers to.
     pub terms_and_notes: usize,
     /// The number of atomic groups.
     pub groups: usize,
-    /// The transactions with a signed head.
+    /// The number of transactions that include a signed head.
     pub signed_heads: usize,
-    /// The number of commands. Only the replay knows which outputs are available to a command.
+    /// The number of command transactions. Only the replay, not the solver, checks which outputs were available for
+    /// their input selection.
     pub commands: usize,
 }
 
 impl ProofScope {
-    /// The scope of a batch.
+    /// Counts the items that the proof obligations of a batch cover.
     ///
     /// # Errors
-    /// If the evidence does not list every output that its transactions name.
+    /// The evidence does not list every output that its transactions access.
     pub fn from_chunks(chunks: &[&Chunk]) -> Result<Self, Finding> {
         let index = BatchIndex::from_chunks(chunks)?;
         let outputs = || (0..index.objects.len()).filter(|object| index.output(*object).is_some());

@@ -22,11 +22,12 @@ pub struct SolverSettings {
     /// Resource limit of a query's first attempt, in Z3's units of work (`rlimit`). The default suffices for an audit of
     /// the largest transaction.
     pub resource_limit: u32,
-    /// Retries after the resource limit is reached, each with a larger limit and another random seed.
+    /// The maximum number of retries after the resource limit is reached. Each retry uses a larger limit and another
+    /// random seed.
     pub retries: u32,
-    /// The time after which an attempt is first interrupted and repeated.
+    /// The initial wall-clock timeout of a query attempt. An attempt that times out is repeated with twice the timeout.
     pub watchdog: Duration,
-    /// Queries after which the solver is replaced by a new one, so that its learned facts do not accumulate.
+    /// The number of queries after which the solver is recreated, so that its learned facts do not accumulate.
     pub queries_per_solver: u64,
 }
 
@@ -37,13 +38,14 @@ impl Default for SolverSettings {
 }
 
 impl SolverSettings {
-    /// A new solver for an attempt, counted from 0. Z3 reads the seed only before the first `push`.
+    /// Creates a solver for the given 0-based attempt. Each attempt needs a new solver, because Z3 reads the random
+    /// seed only before the first `push`.
     fn solver(&self, attempt: u32) -> Solver {
         let mut parameters = Params::new();
         parameters.set_u32("timeout", saturating::to_u32(self.watchdog.as_millis()));
         parameters.set_u32("rlimit", self.resource_limit.saturating_mul(LIMIT_GROWTH.saturating_pow(attempt)));
         parameters.set_u32("random_seed", attempt);
-        // otherwise Z3 takes SIGINT for itself during each query, and the process does not stop
+        // Disable Z3's SIGINT handler, which would otherwise keep the process from stopping during a query.
         parameters.set_bool("ctrl_c", false);
         let solver = Solver::new();
         solver.set_params(&parameters);
@@ -54,9 +56,9 @@ impl SolverSettings {
 /// The result of a solver query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SolverResult {
-    /// No violation is satisfiable, so all claims hold.
+    /// No violation is satisfiable, so the formula is proved.
     Proved,
-    /// The solver found a counterexample. Lists the claims that it violates, as they appear in the formula.
+    /// The solver found a counterexample. Contains the violations that occur in it, in the formula's order.
     Refuted(Vec<ViolationLabel>),
     /// The solver could not decide the query, for the given reason.
     Unknown(String),
@@ -67,9 +69,9 @@ pub enum SolverResult {
 pub struct SolverStatistics {
     /// The number of query attempts, excluding those that the watchdog interrupted.
     pub checks: u64,
-    /// Attempts that reached their resource limit.
+    /// The number of query attempts that reached their resource limit.
     pub unknown: u64,
-    /// Attempts that the watchdog interrupted.
+    /// The number of query attempts that the watchdog interrupted.
     pub interrupted: u64,
     /// Number of times that the solver was replaced by a new one.
     pub replaced: u64,
@@ -98,7 +100,7 @@ impl ObligationSolver {
         self.statistics
     }
 
-    /// Decides whether any claim can be wrong.
+    /// Decides whether any of the formula's violations is satisfiable.
     pub fn decide(&mut self, formula: &Formula) -> SolverResult {
         self.query(formula, &formula.goal())
     }
@@ -120,7 +122,8 @@ impl ObligationSolver {
             let attempt_started = Instant::now();
             let result = self.check(formula, goal);
             let is_unknown = matches!(result, SolverResult::Unknown(_));
-            // Z3 may give the same reason for both limits, so the clock tells them apart
+            // Use the elapsed time to distinguish a timeout from the resource limit, because Z3 may report the same
+            // reason for both.
             if is_unknown && attempt_started.elapsed() >= settings.watchdog / 2 {
                 tracing::warn!(after = ?settings.watchdog, "a solver query is slow and will be retried; check the prover's CPU limit");
                 self.statistics.interrupted += 1;

@@ -1,4 +1,5 @@
-//! Facts about ids, times and owners. Patterns contain none of these values, so they take the facts as hypotheses.
+//! Evaluates conditions on concrete ids, times and owners. Proof patterns omit those values, so they take the results
+//! as hypotheses.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -20,7 +21,7 @@ pub(crate) fn outcome_name(entry: &Entry) -> &'static str {
     }
 }
 
-/// Returns the earlier, conflicting transaction that this entry's rejection names, if any.
+/// Returns the earlier, conflicting transaction that this entry's rejection cites, if any.
 pub(crate) const fn winner(entry: &Entry) -> Option<TransactionId> {
     match entry.outcome {
         RecordedOutcome::Rejected(
@@ -33,7 +34,8 @@ pub(crate) const fn winner(entry: &Entry) -> Option<TransactionId> {
     }
 }
 
-/// The index of the access that a transaction's rejection cites.
+/// Returns the index of the object access (an input, reference input, terms or note) that a transaction's rejection
+/// cites.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other rejections cite no object")]
 pub(super) fn cited_access(index: &BatchIndex<'_>, number: usize) -> Option<usize> {
     let entry = index.transactions[number].entry;
@@ -59,7 +61,7 @@ pub(super) fn cited_access(index: &BatchIndex<'_>, number: usize) -> Option<usiz
     }
 }
 
-/// Whether the ids, times and indexes in an outcome are those of its transaction.
+/// Whether the ids, times and indexes in a recorded outcome match the transaction that it belongs to.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other rejections are stateless and never appear in the log")]
 pub(super) fn details_match(index: &BatchIndex<'_>, number: usize) -> bool {
     let IndexedTransaction { chunk, entry, .. } = index.transactions[number];
@@ -118,7 +120,7 @@ pub(super) fn completeness(chunk: &Chunk, group: AtomicGroupId, members: &[&Entr
         .map_or(Completeness::Broken, Completeness::PartlySequenced)
 }
 
-/// Whether a command would select the chosen outputs if its payers had no others.
+/// Whether the command's input selection yields exactly `chosen` when only `inputs` are available.
 fn matches_selection<'a>(command: &Command, inputs: impl Iterator<Item = &'a Touched>, chosen: &[OutputId]) -> bool {
     let held = |touched: &Touched| match touched.contract {
         Contract::Position(position) if position.quantity.is_positive() => {

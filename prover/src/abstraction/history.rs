@@ -1,4 +1,5 @@
-//! Slices a batch by object, and renames the ids and positions in each slice.
+//! Splits a batch into one access history per object (an output, terms or a note), and replaces the ids and log
+//! positions in each history with small numbers.
 
 use std::collections::HashSet;
 
@@ -10,10 +11,11 @@ use crate::index::{BatchIndex, MentionKind, ObjectName};
 use crate::pattern::history::{AccessPattern, HistoryEvent, HistoryPattern, StateNumber, intern};
 use crate::pattern::{ClaimedExecution, Pattern, Role};
 
-/// The state of terms that have not settled, and of a note that was not committed.
+/// The initial state of terms that have not settled yet, or of a note that has not been committed yet. Both can be used
+/// only once, so they are modelled as unspent outputs.
 const UNUSED_KEY_STATE: Fate = Fate::Live { created_at: Sequence::new(0) };
 
-/// Visits the history of each object.
+/// Calls `visit` with the proof obligation for each object's access history.
 pub(super) fn for_each_instance(index: &BatchIndex<'_>, claims: &[ClaimedResult], visit: InstanceVisitor<'_>) {
     let (mut events, mut numbering, mut ids) = (Vec::new(), StateNumbering(Vec::new()), None);
     for (object, indexed) in index.objects.iter().enumerate() {
@@ -55,13 +57,13 @@ pub(super) fn for_each_instance(index: &BatchIndex<'_>, claims: &[ClaimedResult]
         let pattern = Pattern::History(HistoryPattern { initial, events });
         let instance = Instance { subject: Subject::Object(object), ..Instance::new(pattern, first.unwrap_or(0)) };
         visit(&instance);
-        // a batch has thousands of histories, so they share one buffer
+        // Reuse the event buffer, because a batch has thousands of object histories.
         events = if let Pattern::History(pattern) = instance.pattern { pattern.events } else { Vec::new() };
     }
 }
 
-/// Infers the initial state of terms or a note, which the evidence does not list. They count as used before the batch
-/// if a rejection names a conflicting transaction from outside the batch, which the replay verifies.
+/// Infers the initial state of terms or a note, which the evidence does not list. The object is treated as already used
+/// if a rejection cites a conflicting transaction from outside the batch. The replay verifies that conflict.
 fn prior_state_of_key(
     index: &BatchIndex<'_>,
     claims: &[ClaimedResult],

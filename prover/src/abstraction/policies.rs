@@ -1,8 +1,8 @@
 //! Turns a batch's signing policy evidence into proof obligations. No rule is executed here.
 //!
-//! A party's windows show that each transaction names the policy that the latest earlier change wrote. Its quorum and
-//! transition instances start from the state that the same change wrote. Policies never depend on UTXO outcomes, so these
-//! instances compose with the others into one serial execution.
+//! For each party, the ordering obligations prove that every transaction uses the most recently set policy. The
+//! obligations for signature thresholds and policy changes assume that same policy. Policies never depend on UTXO
+//! outcomes, so these obligations can be proved separately and still describe one serial execution.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -20,7 +20,8 @@ use crate::pattern::policies::{
     KeyClass, PolicyAccess, PolicyOrderPattern, QuorumPattern, SigningPurpose, TransitionPattern, WINDOW_ACCESSES_MAX,
 };
 
-/// Visits each policy instance. Fails if the evidence omits a party, or lists a state that no change wrote.
+/// Calls `visit` with each proof obligation about signing policies. Fails if the evidence omits a party, or lists a
+/// policy state that no change wrote.
 pub(super) fn for_each_instance(chunks: &[&Chunk], visit: InstanceVisitor<'_>) -> Result<(), Finding> {
     let incomplete = |entry: &Entry| {
         let counterexample = Counterexample::new(Invariant::Completeness, "the evidence omits a signing policy");
@@ -30,7 +31,7 @@ pub(super) fn for_each_instance(chunks: &[&Chunk], visit: InstanceVisitor<'_>) -
     let mut numbers: HashMap<&Party, usize, RandomState> = HashMap::default();
     for chunk in chunks {
         for (party, touched) in chunk.policies.iter().flat_map(|evidence| &evidence.parties) {
-            // only the first chunk that lists a party supplies its prior state
+            // Take a party's initial policy state from the first chunk that lists the party.
             let number = *numbers.entry(party).or_insert_with(|| {
                 let (state, remaining_states) = (touched.before.as_deref(), [].iter());
                 let initial = state.map(|state| state.id);
@@ -64,14 +65,14 @@ pub(super) fn for_each_instance(chunks: &[&Chunk], visit: InstanceVisitor<'_>) -
     Ok(())
 }
 
-/// The claimed states of one party's policy.
+/// Tracks the successive states that the evidence reports for one party's signing policy during a batch.
 struct PolicyTimeline<'a> {
     party: Party,
     state: Option<&'a PolicyState>,
     remaining_states: std::slice::Iter<'a, PolicyState>,
-    /// The policy in force before the current window of accesses.
+    /// The policy that was in force before the accesses in `window`.
     initial: Option<PolicyId>,
-    /// The accesses in the current window, each with the index of its transaction.
+    /// The policy accesses collected for the next proof obligation, each with the index of its transaction.
     window: Vec<(usize, PolicyAccess<Option<PolicyId>>)>,
 }
 
@@ -183,7 +184,8 @@ fn roles(policy: Option<&Policy>, key: &PublicKey) -> [bool; 4] {
     [spend, admin, recovery, policy.is_some_and(|policy| policy.readers.contains(key))]
 }
 
-/// Returns the pattern of a policy change, and its counters and times in the encoder's declaration order.
+/// Returns the proof pattern of a policy change, with its concrete counters and times in the order in which the SMT
+/// formula declares them.
 fn transition(
     chunk: &Chunk,
     entry: &Entry,

@@ -39,24 +39,27 @@ const JOBS_AHEAD: usize = 2;
 /// The minimum number of transactions whose signatures a worker verifies together, if the job has that many. Smaller
 /// sets cost more per signature.
 const VERIFICATION_TRANSACTIONS_MIN: usize = 512;
-/// The minimum number of transactions between size-triggered checkpoints. A checkpoint is due after as many
-/// transactions as the replay holds, so all checkpoints together write at most twice as much as the last one.
+/// The minimum number of transactions between size-triggered checkpoints. The interval grows with the number of
+/// transactions in the replay's memory, so all checkpoints together write at most twice the size of the last one.
 const CHECKPOINT_TRANSACTIONS_MIN: u64 = 1_000_000;
-/// The number of checkpoints to take within the retained history of a ledger that prunes, because no prover can resume
-/// from a checkpoint that is older than that history. A checkpoint is due when the last one is older than a third of
-/// the retained history. The rule also applies before the first pruning: the first checkpoint includes batches that are
-/// not attested yet, and a prover that must restart from its last attestation needs an older checkpoint.
+/// The number of checkpoints to write per history retention period. A prover cannot resume from a checkpoint that is
+/// older than the retained history.
+///
+/// The schedule applies even before the ledger first prunes. A restart resumes at the last attestation, and so needs an
+/// older checkpoint if the newest one includes unattested batches.
 const CHECKPOINTS_PER_RETENTION_PERIOD: u64 = 3;
-/// The maximum number of checkpoints after the last attested batch. None of them can be deleted, because an attestation
-/// may end at any batch.
+/// The maximum number of checkpoints that are newer than the last attested batch. None of them can be deleted, because
+/// the next attestation may end at any batch, and a restart resumes there.
 const CHECKPOINTS_AHEAD_MAX: usize = 8;
 
 /// A job for the batch checker thread.
 #[derive(Debug)]
 pub(crate) enum CheckRequest {
-    /// Moves the replay to batch `at_most` or earlier, unless the verdicts of all batches since `at_most` are still
-    /// cached. With `from_scratch`, cached verdicts are ignored, and a checkpoint that is closer to `at_most` replaces
-    /// the replay. All later replies go to `reply_to`.
+    /// Resets the replay so that checking can resume after batch `batch_max`, and directs all further replies to
+    /// `reply_to`.
+    ///
+    /// No rewind is needed if the verdicts of all later batches are cached. With `from_scratch`, cached verdicts are
+    /// ignored, and the replay also jumps forward to any checkpoint that is closer to `batch_max`.
     Restore { at_most: u64, from_scratch: bool, reply_to: mpsc::Sender<CheckReply> },
     /// Processes batches in order. `bytes` is their total size. Batches up to `attested_batch` are already attested,
     /// and are only replayed.
@@ -70,9 +73,9 @@ pub(crate) enum CheckReply {
     Restored {
         /// The frontier from which the replay continues.
         start: Frontier,
-        /// The frontiers of the checkpoint that the replay resumes from and of any later checkpoints on disk.
+        /// The frontiers of the loaded checkpoint and of any newer checkpoints on disk.
         checkpoint_frontiers: Vec<Frontier>,
-        /// The cached results of the batches after `at_most`, up to `start`.
+        /// The cached results for checked but unattested batches, up to the frontier `start`.
         unattested: Vec<CheckedBatch>,
         /// The reason why the batch that ends at `start` cannot be attested yet. If set, that batch is omitted from
         /// `unattested`.
@@ -84,14 +87,15 @@ pub(crate) enum CheckReply {
     Processed { results: Vec<BatchVerdict>, bytes: usize },
 }
 
-/// The result for one batch.
+/// The result of replaying or checking one batch.
 #[derive(Debug)]
 pub(crate) enum BatchVerdict {
     /// An already attested batch was replayed. An error means that the record differs from the attested batch.
     Replayed(Result<Frontier, (Verdict, Box<BatchRecord>)>),
     /// A new batch was checked and has a verdict.
     CheckedBatch(Box<CheckedBatch>),
-    /// The batch was checked, but cannot be attested yet for the given reason. The next restore retries.
+    /// The batch was checked, but cannot be attested yet for the given reason. The next [`CheckRequest::Restore`] tries
+    /// again.
     Deferred(String),
 }
 
@@ -123,7 +127,7 @@ pub(crate) struct CheckedBatch {
 /// Consecutive batch records, each with its decoded claims and the result of signature verification.
 type PrecheckedBatches = Vec<(BatchRecord, Result<PrecheckedBatch, TestimonyFault>)>;
 
-/// A worker's results for the chunks of a batch.
+/// A batch's evidence chunks, with the digest and the proof patterns that a worker thread computed from them.
 struct DecomposedBatch {
     evidence: Hash,
     chunks: Vec<Collected>,
@@ -143,19 +147,21 @@ struct BatchChecker {
     /// Whether the replay rejected a batch or deferred its attestation. Later jobs are then skipped until the next
     /// restore.
     is_paused: bool,
-    /// The results of the batches checked since the last known attestation, cached so that a new session need not check
-    /// them again.
+    /// The results of the batches checked since the last known attestation. They are cached so that the prover need not
+    /// check them again after it reconnects.
     unattested: VecDeque<CheckedBatch>,
     transactions_since_checkpoint: u64,
     /// The batch at which the last checkpoint was due.
     checkpoint_batch: u64,
     /// The log time at which the last checkpoint was due.
     checkpoint_log_time: LogTime,
-    /// The replay's archive move count when the last checkpoint was due.
+    /// The replay's count of moves from memory to its on-disk archive, as of the last checkpoint. A change in the count
+    /// triggers a new checkpoint.
     checkpoint_archive_moves: u64,
     /// The last attested batch that the thread knows of.
     attested_batch: u64,
-    /// The checkpoints that the replay was loaded from or has written, in ascending order. Batch 0 stands for the empty ledger.
+    /// The batch numbers of the checkpoints that the replay was loaded from or has written, in ascending order. Batch 0
+    /// represents the empty ledger.
     saved_checkpoints: Vec<u64>,
     /// The injected bug that was active on the thread that spawned the checker, if any.
     injected_bug: Option<InjectedBug>,
@@ -235,9 +241,9 @@ impl BlockingRelay {
                 jobs.send(job).await.ok()?;
                 replies.recv().await
             };
-            // block the whole thread of the runtime, not only this task
+            // Block the runtime's whole thread, not only this task, so that the job takes no simulated time.
             let Some(reply) = block_on(unconstrained(done)) else { return };
-            // The session that sent the job may have ended.
+            // Ignore a send error, because the requester may have dropped its receiver.
             drop(reply_to.send(reply).await);
         }
     }
@@ -279,14 +285,16 @@ impl BatchChecker {
             };
             self.publish_metrics();
             if let Some(replies) = &replies {
-                // The session that sent the job may have ended.
+                // Ignore a send error, because the requester may have dropped its receiver.
                 drop(replies.blocking_send(reply));
             }
         }
-        // No job has reported the last attestations, and their checkpoints must not count towards `CHECKPOINTS_AHEAD_MAX`.
+        // Read the last attested batch from the metrics, because no job has reported the final attestations. Otherwise
+        // attested checkpoints would count towards `CHECKPOINTS_AHEAD_MAX`.
         self.attested_batch = self.attested_batch.max(self.shared.metrics().attested_batch);
         self.checkpoint();
-        // Closing the channel lets the process exit, and the exit handlers of RocksDB and Z3 must not run while they are in use.
+        // Drop RocksDB and Z3 before closing the reply channel. Closing it lets the process exit, and their exit
+        // handlers must not run while they are in use.
         drop(self);
         drop(replies);
     }
@@ -350,7 +358,7 @@ impl BatchChecker {
         self.unattested.drain(..attested_count);
     }
 
-    /// Loads the newest checkpoint at or before batch `at_most`. Returns the frontiers of that checkpoint and of all
+    /// Loads the newest checkpoint at or before the given batch. Returns the frontiers of that checkpoint and of all
     /// later checkpoints.
     fn load_checkpoint(&mut self, at_most: u64) -> io::Result<Vec<Frontier>> {
         let seed = next_u64(&*self.entropy);
@@ -512,7 +520,8 @@ impl BatchChecker {
         let Some(replay) = &self.replay else { return };
         let resident_transactions = saturating::to_u64(replay.counts().1);
         let retained = replay.first_kept_batch()..record.head.batch;
-        // A checkpoint is smallest right after history has moved to the archive.
+        // Also write a checkpoint right after the replay has moved history to disk, because the checkpoint is smallest
+        // then.
         if std::mem::replace(&mut self.checkpoint_archive_moves, replay.archive_moves()) != replay.archive_moves()
             || self.transactions_since_checkpoint >= resident_transactions.max(CHECKPOINT_TRANSACTIONS_MIN)
             || is_stale(self.checkpoint_batch, &retained, replay.forgets())
@@ -522,8 +531,8 @@ impl BatchChecker {
         }
     }
 
-    /// Writes the checkpoint from which a successor proves this key's first unproved batch. An older checkpoint is not enough,
-    /// because the batches after it are attested and may be pruned.
+    /// Writes a checkpoint just before the first batch that this prover failed to prove, so that a prover with a new
+    /// key can retry that batch. An older checkpoint is not enough, because the batches after it may be pruned.
     fn checkpoint_before_gap(&mut self) {
         let batch = self.replay.as_ref().map_or(0, |replay| replay.frontier().batch);
         if batch > 0 && self.shared.batch_before_gap() == Some(batch) && !self.files.checkpoint_path(batch).exists() {
@@ -531,8 +540,8 @@ impl BatchChecker {
         }
     }
 
-    /// Writes a checkpoint if possible. After a failure, the next attempt is when one is due again or [`Self::ensure_resumable`]
-    /// requires it.
+    /// Writes a checkpoint if possible. A failed write is retried when the next checkpoint is due, or when
+    /// [`Self::ensure_resumable`] needs one.
     fn checkpoint(&mut self) {
         self.reset_checkpoint_schedule();
         if self.may_checkpoint()
@@ -549,8 +558,8 @@ impl BatchChecker {
         }
     }
 
-    /// Returns whether a checkpoint may be written now. None is written before the key's first attestation: the ledger
-    /// does not yet record where to resume, so the next start must begin where this one did.
+    /// Returns whether a checkpoint may be written now. None is written before this prover's first attestation. Until
+    /// then, the ledger records no resume point, and a new checkpoint would make a restart skip unattested batches.
     fn may_checkpoint(&self) -> bool {
         let is_intact =
             |it: &Replay| it.frontier().standing == Standing::BetweenBatches && it.archive_fault().is_none();
@@ -560,9 +569,9 @@ impl BatchChecker {
                 < CHECKPOINTS_AHEAD_MAX
     }
 
-    /// Ensures that the prover can resume from its disk after the replay's last batch is attested, at which point the
-    /// ledger prunes the evidence that had expired by that batch. Returns the reason if the batch must not be attested
-    /// yet.
+    /// Ensures that the prover can still restart after attesting the last replayed batch, by writing a checkpoint if
+    /// necessary. The attestation may let the ledger prune evidence that an older checkpoint needs. An error says why
+    /// the batch must not be attested yet.
     fn ensure_resumable(&mut self) -> Result<(), String> {
         let Some(replay) = &self.replay else { return Ok(()) };
         let (batch, newest) = (replay.frontier().batch, self.saved_checkpoints.last().copied().unwrap_or(0));
@@ -572,7 +581,8 @@ impl BatchChecker {
         {
             return Ok(());
         }
-        // a successor's first batch can need a checkpoint, and has no earlier attestation to wait for
+        // Defer the checkpoint only if earlier batches await attestation. A prover with a new key may need a checkpoint
+        // for its very first batch, and would otherwise wait for ever.
         if batch > self.attested_batch + 1 && !self.may_checkpoint() {
             return Err(format!("the checkpoint at batch {batch} has to wait until the earlier batches are attested"));
         }
@@ -605,8 +615,8 @@ impl BatchChecker {
         Ok(())
     }
 
-    /// Deletes checkpoints that no restart can need. Those after `resume_from` stay, because the ledger may already contain an
-    /// attestation that this thread does not know of.
+    /// Deletes the checkpoints that no restart can need. Checkpoints after `resume_from` are retained, because the
+    /// ledger may already contain an attestation that this thread does not know of.
     fn remove_checkpoints(&self, up_to: u64, resume_from: u64) {
         let last_needed = if self.has_injected_bug(InjectedBug::NeededCheckpointDeleted) { resume_from } else { up_to };
         let before_gap = self.shared.batch_before_gap().map(|batch| self.files.checkpoint_up_to(batch)).transpose();
@@ -664,8 +674,8 @@ const fn is_stale(checkpoint_batch: u64, retained: &Range<u64>, prunes: bool) ->
         && age > retained.end.saturating_sub(retained.start) / CHECKPOINTS_PER_RETENTION_PERIOD
 }
 
-/// Whether a checkpoint has used up its share of the retention period. Counting batches is not enough, because a new or
-/// shorter period, or the expiry of a burst of traffic, prunes most of the retained batches in one step.
+/// Whether the last checkpoint is older, in log time, than a third of the retention period. Counting batches is not
+/// enough, because a new or shorter period, or the expiry of a traffic burst, prunes most retained batches at once.
 fn nears_pruning(checkpoint_log_time: LogTime, now: LogTime, keep_history_ms: Option<u64>) -> bool {
     keep_history_ms
         .is_some_and(|keep_ms| checkpoint_log_time.plus_millis(keep_ms / CHECKPOINTS_PER_RETENTION_PERIOD) < now)
@@ -689,7 +699,7 @@ mod tests {
             assert!(is_stale(0, &(9_100..10_000), prunes));
             assert!(!is_stale(10_000, &(10_000..10_000), prunes));
         }
-        // The rule also applies before the ledger prunes for the first time.
+        // A checkpoint also becomes stale if pruning is configured but has not happened yet.
         assert!(is_stale(0, &(1..90_000), true));
         assert!(is_stale(59_999, &(1..90_000), true));
         assert!(!is_stale(60_001, &(1..90_000), true));

@@ -17,15 +17,16 @@ const BATCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The result of asking the nodes whether they still have a batch that the prover has replayed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Continuity {
-    /// One node has the same batch, or has pruned it.
+    /// At least one node has the batch that the prover replayed, or has pruned it.
     Confirmed,
-    /// No node has the same batch, and most have a different one or none.
+    /// No node confirmed the replayed batch, and a majority of the nodes have a different batch or none with that
+    /// number.
     Denied,
     /// Too few nodes responded to decide.
     Unknown,
 }
 
-/// Asks all nodes for the batch that ended at this frontier, until one has it.
+/// Asks all nodes whether they have the batch that ended at `frontier`, and returns as soon as one node confirms it.
 pub(crate) async fn check(nodes: &[NodeClient], frontier: &Frontier) -> Continuity {
     let requests =
         nodes.iter().map(|node| async { timeout(BATCH_TIMEOUT, has_batch(&node.client, frontier)).await.ok()?.ok() });
@@ -42,7 +43,7 @@ pub(crate) async fn check(nodes: &[NodeClient], frontier: &Frontier) -> Continui
 }
 
 async fn has_batch(node: &Client, frontier: &Frontier) -> Result<bool, Problem> {
-    // a linearizable read, because a node that is behind the others may not have the batch yet
+    // Use a linearizable read, because a lagging node may not have the batch yet.
     let newest = node.position(Consistency::Linearizable).await?;
     if newest.batch < frontier.batch {
         return Ok(false);
@@ -56,8 +57,8 @@ async fn has_batch(node: &Client, frontier: &Frontier) -> Result<bool, Problem> 
     };
     match first {
         Some(Ok(record)) => Ok(frontier.agrees_with(&record.head)),
-        // The batch was pruned. If the prover cannot resume from there, its next request for evidence detects and
-        // reports that.
+        // Treat a pruned batch as confirmed. If the prover cannot resume from that batch, its next request for evidence
+        // reports the problem.
         Some(Err(problem)) if problem.kind == ProblemKind::PositionUnavailable => Ok(true),
         Some(Err(problem)) => Err(problem),
         None => Err(Problem::new(ProblemKind::Unreachable, "the evidence stream ended")),

@@ -94,7 +94,8 @@ impl Disputes {
         source_fault
     }
 
-    /// Finds who is at fault for a record that `source` sent, and that was not accepted with this verdict.
+    /// Determines whether node `source` or the ledger is at fault for a batch record that the prover rejected with
+    /// `verdict`.
     pub(crate) async fn blame(&self, source: usize, record: &BatchRecord, verdict: &Verdict) -> Blame {
         let reason = &verdict.to_string();
         self.save_rejected(source, record, reason);
@@ -137,8 +138,9 @@ impl Disputes {
         self.shared.is_faulty(self.address(node))
     }
 
-    /// Returns whether `source` is the only node that can be consulted. Heads do not cover signatures and keys, so a
-    /// refutation of those also requires that the ledger has no other node.
+    /// Returns whether `source` is the only node that can supply the batch, so that its version must be taken as the
+    /// ledger's. For a refutation about signatures or keys, which heads do not commit to, the cluster must also have
+    /// only one voter.
     async fn is_only_source(&self, source: usize, version: &ServedBatch, verdict: &Verdict) -> bool {
         let refutation = if let Verdict::Refuted(counterexample) = verdict { Some(&**counterexample) } else { None };
         (0..self.addresses.len()).all(|node| self.address(node) == self.address(source) || self.is_faulty(node))

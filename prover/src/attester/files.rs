@@ -33,8 +33,8 @@ const INCARNATION_FILE: &str = "incarnation";
 const DISCARDED_DIRECTORY: &str = "discarded";
 /// Releases up to 0.3.0 stored their pattern cache in this file.
 const LEGACY_PATTERNS_FILE: &str = "patterns";
-/// The maximum number of concurrent exports of checkpoints that have an archive. Each export takes a thread and an open
-/// archive.
+/// The maximum number of checkpoints with archived history that can be streamed to other provers at once. Each stream
+/// uses a thread and an open archive.
 const EXPORTS_MAX: usize = 2;
 
 /// Settings for moving a replay's older history from memory to disk.
@@ -42,17 +42,18 @@ const EXPORTS_MAX: usize = 2;
 pub struct Archiving {
     /// Opens archives in the prover's directory.
     pub open: OpenArchive,
-    /// The rows that stay in memory: see [`checker::archive::RECENT_ROWS`].
+    /// The number of recent history rows that the replay retains in memory. See [`checker::archive::RECENT_ROWS`].
     pub recent_rows: usize,
 }
 
-/// Whether a prover has run in this directory. A checkpoint does not show that, because an operator may have copied it there.
+/// Whether a prover has run in this directory. Checkpoint files are ignored, because an operator may have copied them
+/// there.
 #[must_use]
 pub fn is_used_directory(directory: &Path) -> bool {
     [LEGACY_PATTERNS_FILE, SCRATCH_DIRECTORY].iter().any(|name| directory.join(name).exists())
 }
 
-/// A prover's directory.
+/// A prover's data directory, which stores its checkpoints and refuted evidence.
 #[derive(Debug, Clone)]
 pub(crate) struct ProverDirectory {
     directory: PathBuf,
@@ -75,7 +76,7 @@ impl ProverDirectory {
         (archiving.open)(&self.directory.join(SCRATCH_DIRECTORY), saved)
     }
 
-    /// The replay of the empty ledger.
+    /// Creates a replay that starts from the empty ledger.
     pub(crate) fn genesis(&self, seed: u64) -> io::Result<Replay> {
         let replay = Replay::genesis(self.cluster, 0, seed);
         let Some(archiving) = self.archiving else { return Ok(replay) };
@@ -85,14 +86,15 @@ impl ProverDirectory {
     /// Writes a checkpoint, which is durable when this returns. Fails if the replay is inside a batch.
     pub(crate) fn save_replay(&self, replay: &Replay) -> io::Result<()> {
         let path = self.checkpoint_path(replay.frontier().batch);
-        // a checkpoint with an archive cannot be replaced atomically, and the next start may depend on this one
+        // Do not overwrite a valid checkpoint of the same state. A checkpoint with an archive cannot be replaced
+        // atomically, and the next start may need it.
         if replay.archive().is_some() && self.read_replay(&path, 0).is_ok_and(|it| it.frontier() == replay.frontier()) {
             return seams::files::sync_directory_of(&path);
         }
         let checkpoint =
             InMemoryCheckpoint::from_replay(replay).ok_or_else(|| io::Error::other("the replay is inside a batch"))?;
         if let Some(archive) = replay.archive() {
-            // An earlier checkpoint of this batch must never be paired with the new archive.
+            // Remove any earlier checkpoint of this batch first, so that it is never paired with the new archive.
             remove(&path)?;
             seams::files::sync_directory_of(&path)?;
             remove(&path.with_extension(ARCHIVE_EXTENSION))?;
@@ -105,7 +107,8 @@ impl ProverDirectory {
     /// `is_needed` is true.
     pub(crate) fn remove_checkpoints(&self, up_to: u64, is_needed: impl Fn(u64) -> bool) -> io::Result<()> {
         let mut checkpoints = self.checkpoints()?;
-        // after a return to an unproved batch, later checkpoints must not displace the new ones
+        // Ignore checkpoints after `up_to`. If the prover has gone back to an unproved batch, they would otherwise
+        // cause its new checkpoints to be deleted.
         checkpoints.retain(|(batch, _)| *batch <= up_to);
         for (_, old) in checkpoints.iter().rev().skip(CHECKPOINTS_MIN).filter(|(batch, _)| !is_needed(*batch)) {
             fs::remove_file(old)?;
@@ -142,7 +145,7 @@ impl ProverDirectory {
         self.import_within(file, 0..=u64::MAX).map(|_| true)
     }
 
-    /// Imports a checkpoint if its batch is in this range.
+    /// Imports the checkpoint in `file`. Fails unless its batch is within `batches`.
     pub(crate) fn import_within(&self, file: &Path, batches: std::ops::RangeInclusive<u64>) -> io::Result<Frontier> {
         let replay = match self.archiving {
             Some(archiving) => {
@@ -164,12 +167,13 @@ impl ProverDirectory {
         self.save_replay(&replay).map(|()| frontier)
     }
 
-    /// Where another prover's checkpoint is stored until it is imported.
+    /// Returns the temporary path at which a downloaded checkpoint is stored until it is imported.
     pub(crate) fn download_path(&self) -> PathBuf {
         self.directory.join("download.partial")
     }
 
-    /// Records the cluster's incarnation. If that has changed, first sets aside the checkpoints that the restore has undone.
+    /// Records the cluster's incarnation. If a restore has changed the incarnation, first moves the checkpoints from
+    /// `first_batch` onwards to `discarded/`.
     pub(crate) fn record_incarnation(&self, incarnation: &[u8], first_batch: u64) -> io::Result<()> {
         let (marker, discarded) = (self.directory.join(INCARNATION_FILE), self.directory.join(DISCARDED_DIRECTORY));
         let recorded = marker.try_exists()?.then(|| fs::read(&marker)).transpose()?;
@@ -190,7 +194,7 @@ impl ProverDirectory {
         seams::files::replace(&marker, incarnation)
     }
 
-    /// The batch of the newest checkpoint that is not after this batch; 0 if there is none.
+    /// Returns the batch number of the newest checkpoint at or before batch `at_most`, or 0 if there is none.
     pub(crate) fn checkpoint_up_to(&self, at_most: u64) -> io::Result<u64> {
         Ok(self.checkpoints()?.into_iter().map(|(batch, _)| batch).rfind(|batch| *batch <= at_most).unwrap_or(0))
     }
@@ -224,7 +228,7 @@ impl ProverDirectory {
     pub(crate) fn newest_replay(&self, at_most: u64, seed: u64) -> io::Result<Option<Replay>> {
         for (batch, path) in self.checkpoints()?.into_iter().rev().filter(|(batch, _)| *batch <= at_most) {
             match self.read_replay(&path, seed) {
-                // the process that wrote the checkpoint may have crashed before it synced the directory
+                // Sync the directory, because the process that wrote the checkpoint may have crashed before doing so.
                 Ok(replay) => return seams::files::sync_directory_of(&path).map(|()| Some(replay)),
                 Err(fault) => {
                     tracing::warn!(%fault, batch, path = %path.display(), "a saved prover checkpoint cannot be used");
@@ -273,7 +277,8 @@ impl ProverDirectory {
         Ok(checkpoints)
     }
 
-    /// Stores a record that was not proved, with the node that sent it and the reason. Returns the path of the record.
+    /// Saves the record of a batch that could not be proved, with the address of the node that sent it and the reason.
+    /// Returns the file's path.
     pub(crate) fn save_refuted(&self, node: &str, record: &BatchRecord, reason: &str) -> io::Result<PathBuf> {
         let bytes = record.encode();
         let name = Hash::from_bytes(tagged_hash(b"seriatim refuted", &[&bytes])).to_string();
@@ -300,7 +305,7 @@ mod tests {
 
     use super::*;
 
-    /// An archive with one fact.
+    /// A mock replay archive that contains one fixed record, and can simulate a full disk.
     #[derive(Debug)]
     struct FixedArchive {
         is_disk_full: bool,

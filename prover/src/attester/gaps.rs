@@ -1,7 +1,7 @@
 //! Finds the batches that a prover reported as REFUTED or INCONCLUSIVE, and that a new key therefore has to prove.
 //!
-//! Before protocol 12, a key that starts after such a gap can never close it. The proof status omits
-//! removed keys, so the gaps are read from the retained attestations.
+//! Before protocol 12, a prover key that starts after an unproved batch can never go back to prove it. The proof status
+//! omits removed keys, so unproved batches are found by reading the retained attestations.
 
 use std::collections::BTreeMap;
 
@@ -66,9 +66,9 @@ impl VerdictIndex {
         self.provers.get(key)
     }
 
-    /// The retained batches that a new key has to prove, in ascending order: those that its predecessor failed to prove, and
-    /// those that another key failed to prove and that still have fewer than `required` proofs. Batches that the predecessor
-    /// proved are left to the other provers, so that one prover does not count twice.
+    /// Returns the retained batches that a new prover key must prove, in ascending order. A batch is included if
+    /// `predecessor` failed to prove it, or if another key failed and the batch has fewer than `required` proofs.
+    /// Batches that `predecessor` proved are left to other provers, so that one prover does not count twice.
     pub(super) fn gaps(&self, predecessor: Option<&Party>, required: u16) -> Vec<u64> {
         let inherited = predecessor.and_then(|key| self.verdicts_of(key));
         let needs_proof = |batch: u64| {

@@ -1,4 +1,4 @@
-//! Compares the heads that nodes sign with what was proved, and reports a node that signs a different one.
+//! Compares the heads that nodes sign with the proved heads, and reports any node whose head differs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Polls every node for its latest head and compares it with the proved head. Never returns.
 pub(crate) async fn compare(nodes: Vec<NodeClient>, shared: Arc<ProverState>) {
     loop {
-        // ask all nodes at once, so that a dead one does not delay the others
+        // Query all nodes concurrently, so that an unresponsive node does not delay the others.
         join_all(nodes.iter().map(|node| compare_node_head(node, &shared))).await;
         sleep(POLL_INTERVAL).await;
     }

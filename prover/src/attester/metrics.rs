@@ -27,11 +27,11 @@ pub struct AttesterMetrics {
     pub attested_batch: u64,
     /// The number of attestations that were committed to the log.
     pub attestations: u64,
-    /// Batches that were proved.
+    /// The number of batches that were proved.
     pub proved: u64,
-    /// Batches whose evidence was refuted.
+    /// The number of batches whose evidence was refuted.
     pub refuted: u64,
-    /// Batches that could not be decided.
+    /// The number of batches that could be neither proved nor refuted.
     pub inconclusive: u64,
     /// The first batch that this prover's key attested as REFUTED, including before a restart.
     pub refuted_batch: Option<u64>,
@@ -39,15 +39,16 @@ pub struct AttesterMetrics {
     pub inconclusive_batch: Option<u64>,
     /// Cumulative counters and timings for checking batches.
     pub statistics: ProofStatistics,
-    /// Patterns in the cache.
+    /// The number of proof patterns in the cache.
     pub patterns: u64,
-    /// Solvers that were replaced by fresh ones.
+    /// The number of times that the Z3 solver was replaced with a new instance.
     pub solvers_replaced: u64,
-    /// Transactions that the replay holds.
+    /// The number of transactions in the replay's memory.
     pub replayed_transactions: u64,
     /// The number of unspent outputs that the replay holds.
     pub unspent_outputs: u64,
-    /// Milliseconds from a batch's log time to its attestation: median, 99th percentile and longest of the latest batches.
+    /// The median, 99th percentile and maximum attestation lag of recent batches, in milliseconds from a batch's log
+    /// time to its attestation.
     pub lag_ms: [f64; 3],
     /// The addresses of nodes that served invalid data, each with a description of the fault.
     pub faulty_nodes: BTreeMap<String, String>,
@@ -77,7 +78,7 @@ impl ProverState {
         lags.sort_unstable();
         let percentile = |percent: usize| {
             let index = lags.len().saturating_sub(1) * percent / 100;
-            // lags are a few hours at most, so 32 bits are enough
+            // Narrow the lag to 32 bits, which is safe because it is a few hours at most.
             lags.get(index).map_or(0.0, |lag| f64::from(saturating::to_u32(*lag)))
         };
         AttesterMetrics { lag_ms: [percentile(50), percentile(99), percentile(100)], ..inner.metrics.clone() }
@@ -88,7 +89,7 @@ impl ProverState {
         self.inner.lock().metrics.attested_batch > 0
     }
 
-    /// The batch before the first one that this key failed to prove.
+    /// Returns the number of the batch just before this key's first refuted or inconclusive batch, if there is one.
     pub(crate) fn batch_before_gap(&self) -> Option<u64> {
         let metrics = &self.inner.lock().metrics;
         metrics.refuted_batch.into_iter().chain(metrics.inconclusive_batch).min()?.checked_sub(1)

@@ -9,10 +9,11 @@ use ledger::{ClusterId, Hash};
 
 use super::batch_checker::CheckedBatch;
 
-/// The number of batches at which a run is full. It is below an attestation's limit, to leave room for batches that are
-/// still being checked.
+/// The number of checked batches that triggers an immediate attestation. It is below an attestation's limit, to leave
+/// room for batches that are still being checked.
 pub(crate) const BATCHES_MAX: usize = 256;
-/// A run is full once it has this many patterns, of 32 bytes each. Its last batch may exceed that.
+/// The number of accumulated pattern hashes (32 bytes each) that triggers an immediate attestation. The last batch may
+/// take the total above this limit.
 const PATTERNS_MAX: usize = 2_048;
 
 /// Consecutive batches that have been checked but not yet attested.
@@ -50,8 +51,8 @@ impl UnattestedRun {
         self.batches.iter().map(|checked| checked.head.log_time.unix_millis()).collect()
     }
 
-    /// Returns the findings to sign, or `None` if the run is empty or contains a batch whose record could not be
-    /// decoded.
+    /// Builds the unsigned content of an attestation for these batches. Returns `None` if there are no batches, or if a
+    /// batch's record could not be decoded.
     pub(crate) fn findings(self, cluster: ClusterId, predecessor: Hash) -> Option<Findings> {
         let (first, last) = (self.batches.first()?, self.batches.last()?);
         let statement = Statement {

@@ -33,10 +33,10 @@ use recovery::{Recovery, archive_failed, require_ancestor};
 /// The maximum size of the batches in flight to the checker thread, as estimated by [`estimated_bytes`]. The last job
 /// may exceed the limit.
 const IN_FLIGHT_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// The size in bytes at which a job is closed. The next job is assembled while the checker thread works on the current
-/// one.
+/// The size, in bytes, at which no more batches are added to a job for the checker thread. The next job is assembled
+/// while the current job runs.
 const JOB_BYTES_MAX: usize = 2 * 1024 * 1024;
-/// The maximum number of jobs and responses that may be outstanding at once.
+/// The capacity of the checker thread's reply channel, which also limits the number of outstanding jobs.
 const REPLIES_MAX: usize = 32;
 /// The fixed size that is charged for each record in addition to its bundle. It is deliberately an overestimate, so
 /// that all batches in flight fit into one attestation.
@@ -46,16 +46,17 @@ const _: () = assert!(
         < checker::attestation::BATCHES_MAX,
     "the batches in flight when a run is full have to fit into its attestation"
 );
-/// How long to wait for more evidence after reading all that had arrived. The wait is a fraction of the attestation
-/// interval. With many small batches, waking up for each would cost as much as proving it.
+/// The pause before the prover reads more evidence once it has caught up, so that small batches accumulate. Waking up
+/// for each small batch would cost as much as proving it. The pause is a fraction of the attestation interval.
 const EVIDENCE_LINGER: Duration = Duration::from_millis(100);
-/// The shortest time between the starts of two sessions.
+/// The minimum interval between the prover's attempts to start following the ledger.
 const SESSION_INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// The longest pause between two attempts of a prover that cannot reach its next batch.
+/// The maximum pause between retries while the prover cannot obtain the next batch that it needs.
 const BLOCKED_PAUSE_MAX: Duration = Duration::from_secs(30);
-/// How often a session asks whether the ledger has a gap.
+/// How often the prover asks the ledger for proof gaps, which are batches that were skipped or pruned without enough
+/// proofs.
 const GAP_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// How often a session that waits for evidence checks whether other nodes have more.
+/// How often the prover, while waiting for evidence from one node, checks whether other nodes have newer batches.
 const LAG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the followed node may send nothing while others have newer batches.
 const LAG_TIMEOUT: Duration = Duration::from_secs(5);
@@ -63,17 +64,18 @@ const LAG_TIMEOUT: Duration = Duration::from_secs(5);
 /// allow a process to exit.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why a session ended.
+/// The reason why a prover session, which follows the ledger through one node, has ended.
 enum SessionEnd {
-    /// A new session has to start, and ask the ledger where to continue.
+    /// The session was interrupted. A new session must start and ask the ledger where to continue.
     Retry(String),
-    /// The session has reached this batch, at which a gap or the archive ends.
+    /// The session has reached its final batch, which is the end of a proof gap or of the archive.
     Completed(u64),
     /// A node has pruned a batch that the session needs.
     Pruned(Problem),
-    /// The prover cannot reach its next batch, until another prover or the archive can help.
+    /// The prover cannot continue until another prover supplies a checkpoint, or the archive supplies the missing
+    /// batches.
     Blocked(String),
-    /// Nothing can be done until the prover is restarted.
+    /// The prover cannot make progress until it is restarted.
     Stuck(String),
     /// A shutdown was requested, and all proved batches are attested.
     Stopped,
@@ -89,8 +91,8 @@ impl From<Problem> for SessionEnd {
     }
 }
 
-/// Decides how a session ends after a request has failed at every node. A single node of another incarnation is merely
-/// skipped.
+/// Converts an error that all nodes returned into a [`SessionEnd`]. An incarnation mismatch on all nodes halts the
+/// prover, whereas a single mismatched node is only skipped.
 fn end_after_all_failed(problem: Problem) -> SessionEnd {
     match LedgerMismatch::of(&problem) {
         Some(LedgerMismatch::OtherIncarnation) => SessionEnd::Stuck(format!(
@@ -115,16 +117,18 @@ struct LedgerFollower {
     disputes: Disputes,
     verdicts: VerdictIndex,
     shared: Arc<ProverState>,
-    /// The batch after which the first session started. Later ones start there, too, until the ledger has an attestation.
+    /// The batch after which this process first started following the ledger. After a reconnection, it resumes at the
+    /// same batch until one of its attestations has committed.
     first_start_batch: Option<u64>,
     /// The frontiers of checkpoints on disk whose batches no node has confirmed yet.
     unconfirmed_checkpoints: Vec<Frontier>,
-    /// Whether the next session has to start from the best checkpoint, instead of the replay in memory.
+    /// Whether the prover must discard its in-memory replay and load the closest checkpoint when it next connects to a
+    /// node.
     must_reload: bool,
     recovery: Recovery,
 }
 
-/// Follows the ledger until told to stop.
+/// Proves and attests the ledger's batches as they appear, until a shutdown is requested.
 pub(crate) async fn follow(
     options: AttesterOptions,
     cluster_client: Client,
@@ -187,21 +191,21 @@ struct RestoredChecker {
     replies: mpsc::Receiver<CheckReply>,
 }
 
-/// Follows one node, starting after the last attestation.
+/// The state of one prover session, which streams evidence from a single node, starting after the last attestation.
 struct Session {
     node: NodeClient,
-    /// The last batch that this prover's attestations in the ledger cover. They end at the frontier `attested_after`.
+    /// The last batch that this prover's committed attestations cover.
     attested_batch: u64,
     attested_after: Option<Frontier>,
     evidence: BoxStream<'static, Result<BatchRecord, Problem>>,
     /// The last batch that the node has sent.
     received_batch: u64,
-    /// The time since which the node has sent nothing although other nodes have newer batches.
+    /// When the followed node was first seen to send nothing although other nodes have newer batches.
     lagging_since: Option<Instant>,
     replies: mpsc::Receiver<CheckReply>,
     /// The total size of the jobs that the batch checker has not yet responded to.
     in_flight_bytes: usize,
-    /// When to look for evidence again.
+    /// The earliest time at which the evidence stream is read again.
     next_read_at: Instant,
     run: UnattestedRun,
     /// The hash of the last attestation, which the next attestation must carry as its predecessor.
@@ -209,11 +213,12 @@ struct Session {
     submission: Option<BoxFuture<'static, Result<Attestation, Problem>>>,
     /// When the next attestation may be submitted.
     submission_due: Instant,
-    /// The batch with which the session ends, or `u64::MAX`.
+    /// The final batch of the session, or `u64::MAX` if the session follows the ledger indefinitely.
     last_batch: u64,
-    /// Whether the session closes a gap. Its attestations are then not part of the key's chain.
+    /// Whether the session proves earlier batches to close a proof gap. Such attestations are not part of this key's
+    /// attestation chain.
     is_backfill: bool,
-    /// Whether the evidence comes from the archive instead of the node.
+    /// Whether the session reads its evidence from the archive instead of from the node.
     is_archived: bool,
 }
 
@@ -311,11 +316,12 @@ impl LedgerFollower {
         if from_scratch {
             self.recovery.unusable_checkpoints = (start.batch + 1..=best_checkpoint).into();
         }
-        // After closing a gap, reload from a checkpoint, because the end of the attestation chain is far ahead.
+        // After closing an old proof gap, reload from a checkpoint, because this prover's latest attestation is far
+        // ahead of the replay.
         self.must_reload = chain.backfill_until.is_some();
         self.confirm_checkpoints().await?;
-        // Every batch checked since the first session started still has to be attested, unless the ledger already has
-        // its attestation.
+        // Resume after the last committed attestation. If there is none, resume where this process first started,
+        // because all batches checked since then still need attesting.
         let first_start_batch = *self.first_start_batch.get_or_insert(start.batch);
         let attested = chain.last_batch.unwrap_or(first_start_batch);
         tracing::info!(
@@ -367,8 +373,8 @@ impl LedgerFollower {
         }
     }
 
-    /// Attests the batches before a deferred batch, and ends the session. The next session reports that progress to the
-    /// batch checker, which then retries.
+    /// Ends the session at a batch that cannot be attested yet, after attesting all earlier batches. The next session
+    /// retries that batch.
     async fn end_before_deferred_batch(&self, session: &mut Session, reason: String) -> SessionEnd {
         self.submit_all(session).await.err().unwrap_or(SessionEnd::Retry(reason))
     }
@@ -381,7 +387,8 @@ impl LedgerFollower {
             Some(CheckReply::Restored { start, checkpoint_frontiers, unattested, deferral_reason }) => {
                 self.unconfirmed_checkpoints.extend(checkpoint_frontiers);
                 if std::mem::take(&mut self.recovery.has_read_archive) {
-                    // Like a wrong checkpoint, a replay of the wrong archive would make valid evidence look invalid.
+                    // Ask the nodes to confirm a state that was replayed from the archive, because an archive of a
+                    // different history would make valid evidence look invalid.
                     self.unconfirmed_checkpoints.push(start);
                 }
                 Ok(RestoredChecker { start, unattested, deferral_reason, replies })
@@ -435,7 +442,7 @@ impl LedgerFollower {
                 () = stop_requested(stopped) => {
                     return self.finish(session).await.err().unwrap_or(SessionEnd::Stopped);
                 }
-                // a record that is lost with this session is sent again in the next one
+                // Cancelling this branch is safe, because the next session fetches any unprocessed batch again.
                 record = next_batch_after(evidence, *next_read_at), if *in_flight_bytes < IN_FLIGHT_BYTES_MAX && !run.is_full() => {
                     self.send_to_checker(record, &mut session).await
                 }
@@ -447,7 +454,8 @@ impl LedgerFollower {
                         Ok(())
                     })
                 }
-                // a full run stops the reading, so it must not wait for the interval
+                // Submit the attestation immediately if it is full, because the prover reads no more evidence until it
+                // is submitted.
                 () = sleep_until(if run.is_full() { Instant::now() } else { *submission_due }), if submission.is_none() && !run.is_empty() => {
                     session.submission_due = Instant::now() + self.options.interval;
                     session.submission = Some(self.submit(session.run.take(), &session));
@@ -466,7 +474,8 @@ impl LedgerFollower {
         }
     }
 
-    /// Ends the session if the ledger has a gap that this prover may be able to close. [`Self::check_lag`] notices a failed node.
+    /// Ends the session if the ledger has a proof gap that this prover may be able to close. Request failures are
+    /// ignored, because [`Self::check_lag`] detects a failed node.
     async fn check_gaps(&self, session: &mut Session) -> Result<(), SessionEnd> {
         let coverage = timeout(LAG_CHECK_INTERVAL, session.node.client.coverage(Consistency::Local)).await;
         match coverage.ok().and_then(Result::ok).map(|coverage| self.closable_gaps(&coverage)) {
@@ -505,7 +514,8 @@ impl LedgerFollower {
         self.submit_all(&mut session).await
     }
 
-    /// Waits for the attestation being submitted, then submits one about everything proved since.
+    /// Waits for the attestation in flight, then submits another attestation that covers all batches proved in the
+    /// meantime.
     async fn submit_all(&self, session: &mut Session) -> Result<(), SessionEnd> {
         if let Some(in_flight) = session.submission.take() {
             self.handle_committed(&in_flight.await?, session);
@@ -589,7 +599,8 @@ impl LedgerFollower {
         Err(self.end_after_faulty_node(message))
     }
 
-    /// Handles a verdict. A batch that is not proved gets an attestation of its own, after everything before it.
+    /// Queues a proved batch for the next attestation. A batch that was not proved is attested separately, after all
+    /// earlier batches.
     async fn handle_checked_batch(&mut self, checked: CheckedBatch, session: &mut Session) -> Result<(), SessionEnd> {
         if checked.verdict.is_proved() {
             self.shared.record_proved(checked.head);
@@ -597,7 +608,8 @@ impl LedgerFollower {
             return Ok(());
         }
         if session.is_archived {
-            // no node can confirm a pruned batch, so the archive may be at fault instead of the ledger
+            // Attest only the earlier batches. No node can confirm this pruned batch, so the archive may be at fault
+            // instead of the ledger.
             self.submit_all(session).await?;
             self.must_reload = true;
             return Err(archive_failed(&format!(
@@ -631,7 +643,7 @@ impl LedgerFollower {
             "ALARM: a batch could not be proved. See docs/runbooks/proof-alarms.md"
         );
         if !advanced {
-            // the replay has stopped before the batch, and this saves a checkpoint there
+            // Restore the replay to the batch before the rejected batch, which also saves a checkpoint there.
             self.restore(previous_batch, true).await?;
             return Err(SessionEnd::Stuck(message));
         }
@@ -669,7 +681,8 @@ impl LedgerFollower {
         });
     }
 
-    /// Handles evidence that was not accepted. The prover is stuck only if the ledger itself is at fault.
+    /// Determines whether the node or the ledger is at fault for rejected evidence. The prover retries unless the
+    /// ledger itself is at fault.
     async fn cross_check(&self, session: &mut Session, verdict: &Verdict, record: &BatchRecord) -> SessionEnd {
         match self.disputes.blame(self.current_node, record, verdict).await {
             Blame::Node(reason) => SessionEnd::Retry(reason),
@@ -697,7 +710,7 @@ impl LedgerFollower {
         SessionEnd::Retry(reason.to_owned())
     }
 
-    /// Signs an attestation for a run of batches, and submits it to the log.
+    /// Signs an attestation for the given consecutive batches, and submits it to the log.
     fn submit(&self, run: UnattestedRun, session: &Session) -> BoxFuture<'static, Result<Attestation, Problem>> {
         let log_times = run.log_times_ms();
         let (findings, is_archived) =
@@ -734,7 +747,8 @@ fn next_node(
     good.iter().find(|index| is_reachable(**index)).or(good.first()).copied().unwrap_or(current)
 }
 
-/// The next batch of the evidence, but not before `next_read_at`, so that several can arrive together.
+/// Waits until `next_read_at`, so that several batches can accumulate, and then reads the next batch from the evidence
+/// stream.
 async fn next_batch_after(
     evidence: &mut BoxStream<'static, Result<BatchRecord, Problem>>,
     next_read_at: Instant,
@@ -743,7 +757,8 @@ async fn next_batch_after(
     evidence.next().await
 }
 
-/// The approximate memory use of a batch. The outputs that commands consumed can far exceed the bundle.
+/// Estimates a batch's memory use. The estimate includes the outputs that commands consumed, which can be much larger
+/// than the bundle.
 fn estimated_bytes(record: &BatchRecord) -> usize {
     unpacked_bytes(&record.bundle).saturating_add(record.chosen_bytes_about()).saturating_add(RECORD_OVERHEAD_BYTES)
 }

@@ -47,12 +47,12 @@ impl Workers {
         Ok(workers)
     }
 
-    /// Queues a job at the back of the queue.
+    /// Queues a job that decodes batches and verifies their signatures, at the back of the queue.
     pub(super) fn prepare<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> PendingWork<T> {
         self.submit(VecDeque::push_back, || Stage::Prepare.measure(job))
     }
 
-    /// Queues a job at the front of the queue, because the batch checker needs its result sooner.
+    /// Queues a proving job ahead of all other jobs, because the batch checker needs its result first.
     pub(super) fn solve<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> PendingWork<T> {
         self.submit(VecDeque::push_front, || Stage::Proving.measure(job))
     }
@@ -79,7 +79,7 @@ impl Drop for Workers {
     fn drop(&mut self) {
         *self.queue.jobs() = self.threads.iter().map(|_| None).collect();
         self.queue.changed.notify_all();
-        // the panic hook has reported any panic
+        // Ignore join errors, because the panic hook has already reported any worker's panic.
         self.threads.drain(..).for_each(|thread| drop(thread.join()));
     }
 }

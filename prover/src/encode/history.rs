@@ -1,4 +1,5 @@
-//! The obligation that connects transactions: the solver derives each state of an object from the one before it.
+//! Encodes the history of one object (an output, terms or a note). The solver derives each state of the object from the
+//! previous state, which links the transactions that access the object.
 
 use checker::Invariant::{Observation, Order, Outcome, PostState};
 use z3::ast::Int;
@@ -64,7 +65,7 @@ impl Encoder<'_> {
         DerivedState { committed: self.define(&format!("after_{part}"), &after.committed), ..after }
     }
 
-    /// Encodes an object's state. In a pattern, the writer is symbolic and can be any transaction.
+    /// Encodes the state of an output, terms or note. In a pattern, the transaction that wrote the state is symbolic.
     fn encode_state(&mut self, state: StateNumber) -> Int {
         if state == 0 || self.numbers.is_some() {
             return number(state);

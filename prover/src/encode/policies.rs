@@ -8,7 +8,7 @@ use super::Encoder;
 use crate::formula::{all, bool_literal, number, sum};
 use crate::pattern::policies::{KeyClass, PolicyOrderPattern, QuorumPattern, SigningPurpose, TransitionPattern};
 
-// Indexes into the roles and thresholds of a pattern.
+// The index of each key role in the role and threshold arrays of a `QuorumPattern`.
 const SPEND_ROLE: usize = 0;
 const ADMIN_ROLE: usize = 1;
 const RECOVERY_ROLE: usize = 2;
@@ -123,7 +123,8 @@ impl Encoder<'_> {
         self.require(PostState, &all([counts_revision, effect]), "the claimed state does not follow from the change");
     }
 
-    /// Advances the recovery clock. Returns whether the pending recovery is due, and whether a new one waits for the delay.
+    /// Encodes the timing rules of key recovery. Returns two conditions: that the pending recovery's delay has elapsed,
+    /// and that a newly started recovery is due exactly one recovery delay from now.
     fn recovery_times(
         &mut self,
         pattern: &TransitionPattern,

@@ -1,4 +1,4 @@
-//! The empty ledger satisfies the invariant, and every transaction preserves it.
+//! Lemmas which show that the empty ledger satisfies the ledger invariant, and that every transaction preserves it.
 
 use checker::Invariant::{Conservation, Constraint, Outcome};
 use z3::ast::{Bool, Dynamic, Int};
@@ -9,7 +9,7 @@ use crate::formula::{all, any, if_then_else, implies, number};
 use crate::pattern::Role;
 use crate::rules::{self, is_absent, is_spent, is_unspent, unspent_amount};
 
-/// The effect of any transaction, executed in any state, on any one object.
+/// A symbolic model of how an arbitrary transaction changes the state of one object (an output, terms or a note).
 struct ObjectStep {
     transaction: SymbolicTransaction,
     state: Box<dyn Fn(&Dynamic) -> Int>,
@@ -45,7 +45,8 @@ impl ObjectStep {
     }
 }
 
-/// The object has been spent at most once, and only after its creation. `next` is the next log position.
+/// Returns the condition that an output, terms or note has been spent at most once, and only after its creation. `next`
+/// is the next log position.
 fn is_spent_in_order(state: &Int, [spends, created_at, spent_at, next]: [&Int; 4]) -> Bool {
     all([
         spends.eq(if_then_else(&is_spent(state), &number(1), &number(0))),
@@ -54,12 +55,13 @@ fn is_spent_in_order(state: &Int, [spends, created_at, spent_at, next]: [&Int; 4
     ])
 }
 
-/// A negative position exists only if its grant was unspent when it was created.
+/// Returns the condition that a position is negative only if its grant was unspent when the position was created.
 fn is_granted(state: &Int, amount: &Int, had_grant: Bool) -> Bool {
     any([is_absent(state), amount.ge(0), had_grant])
 }
 
-/// Over some set of an asset's outputs, the unspent total changes by what the transaction creates less what it spends.
+/// Returns the condition that an asset's unspent total changes by `outputs - inputs` if the transaction succeeds, and
+/// is unchanged otherwise.
 fn totals_match(passes: &Bool, [before, after, inputs, outputs]: [&Int; 4]) -> Bool {
     after.eq(if_then_else(passes, &(before - inputs + outputs), before))
 }

@@ -1,4 +1,4 @@
-//! Serial execution: its properties, and why the obligations of a batch determine it.
+//! Lemmas about serial execution, which show that a batch matches serial execution if its proof obligations hold.
 
 use checker::Invariant::{Group, Observation, Outcome, PostState, RealTime};
 use z3::ast::{Bool, Dynamic, Int};
@@ -48,12 +48,13 @@ pub(super) fn rollback() -> Lemma {
     lemma
 }
 
-/// One object during a group: its state in serial execution, and what its history obligation has derived.
+/// Two views of an output, terms or note while an atomic group executes: its state in serial execution, and the state
+/// derived from its access history.
 struct TrackedObject {
     state: Int,
     before_group: Int,
     derived: DerivedState,
-    /// Whether an earlier member of the group accessed the object.
+    /// Whether an earlier transaction in the same atomic group accessed this output, terms or note.
     was_accessed: Bool,
 }
 
@@ -71,7 +72,8 @@ impl TrackedObject {
         self.derived.visible(&all([self.was_accessed.clone(), is_executed]))
     }
 
-    /// The induction hypothesis: the history is in step with serial execution. `commits` is the group's recorded outcome.
+    /// Returns the induction hypothesis: the state derived from the access history equals the state in serial
+    /// execution. `commits` is the atomic group's recorded outcome.
     fn matches_serial_state(&self, run: &GroupRun, commits: &Bool) -> Bool {
         all([
             self.visible(run.is_running.clone()).eq(&self.state),
@@ -138,7 +140,8 @@ pub(super) fn step() -> Lemma {
             &transaction.apply(&actual.code, &object, &before.state),
             &before.before_group,
         ),
-        // a history has no event for a transaction that does not name its object
+        // Leave the derived state unchanged if the transaction does not access the object, because the object's history
+        // then omits the transaction.
         derived: DerivedState {
             committed: if_then_else(&is_named, &accessed.committed, &before.derived.committed),
             tentative: if_then_else(&is_named, &accessed.tentative, &before.derived.tentative),

@@ -10,10 +10,10 @@ use crate::pattern::Role;
 use crate::rules::{ExecutionResult, ObjectUse, RuleCheck, passes, stage_of};
 
 const OBJECT_SORT: &str = "Object";
-/// The sort of the checks that read no object, such as a deadline.
+/// The name of the SMT sort for checks that read no output, terms or note, such as a deadline check.
 const CHECK_SORT: &str = "Check";
 
-/// The state of every object.
+/// A function that maps each object (an output, terms or a note) to its symbolic state.
 pub(super) type ObjectStates<'a> = &'a dyn Fn(&Dynamic) -> Int;
 
 fn sort(name: &str) -> Sort {
@@ -42,7 +42,7 @@ impl Lemma {
         self.formula.assertions.push(hypothesis);
     }
 
-    /// Adds a conclusion. `cause` describes its violation.
+    /// Adds a conclusion that the solver must prove for this lemma. `cause` is the message to report if it is refuted.
     pub(super) fn conclude(&mut self, invariant: Invariant, conclusion: &Bool, cause: &'static str) {
         self.formula.require(ViolationLabel { invariant, part: None, cause }, conclusion);
     }
@@ -55,12 +55,12 @@ impl Lemma {
         names.map(|name| self.formula.declare_bool(name))
     }
 
-    /// An arbitrary object. A conclusion about it holds for every object.
+    /// Declares an arbitrary object (an output, terms or a note). A conclusion about it holds for every object.
     pub(super) fn object(&mut self, name: &str) -> Dynamic {
         self.constant(name, OBJECT_SORT)
     }
 
-    /// An arbitrary function from objects to integers.
+    /// Declares an uninterpreted function from objects (outputs, terms and notes) to integers.
     pub(super) fn per_object(&mut self, name: &str) -> Function {
         self.function(name, OBJECT_SORT)
     }
@@ -93,8 +93,8 @@ impl Lemma {
         ExecutionResult { code, stage, index, state }
     }
 
-    /// Returns the condition that `result` cites a failing check where one is required, and agrees with the
-    /// transaction's stateless checks.
+    /// Returns the condition that `result` is consistent with the transaction's stateless checks. A rejection must also
+    /// come from a check that applies to the transaction.
     pub(super) fn fits_transaction(&mut self, result: &ExecutionResult, transaction: &SymbolicTransaction) -> Bool {
         let [object, check] =
             [OBJECT_SORT, CHECK_SORT].map(|sort| self.constant(&format!("{}_cites_{sort}", result.code), sort));
@@ -105,8 +105,7 @@ impl Lemma {
         ])
     }
 
-    /// Returns the condition that `result` is the transaction's result in this state, or says that the transaction is
-    /// skipped.
+    /// Returns the condition that `result` is either "skipped" or the result of executing the transaction in `state`.
     pub(super) fn is_result(
         &mut self,
         result: &ExecutionResult,
@@ -116,7 +115,7 @@ impl Lemma {
         all([self.fits_transaction(result, transaction), transaction.agrees_with_objects(result, state)])
     }
 
-    /// Declares the result of executing a transaction in a state.
+    /// Declares a symbolic result, and assumes that it is the result of executing `transaction` in `state`.
     pub(super) fn execute(
         &mut self,
         name: &str,
@@ -131,7 +130,8 @@ impl Lemma {
     }
 }
 
-/// A transaction that names any set of objects, each in one role, and has any set of stateless checks.
+/// An arbitrary transaction for use in lemmas. It may access any outputs, terms and notes, each in one role, and may
+/// have any stateless checks.
 pub(super) struct SymbolicTransaction {
     id: Int,
     role: Function,
@@ -140,7 +140,7 @@ pub(super) struct SymbolicTransaction {
 }
 
 impl SymbolicTransaction {
-    /// The positive number that stands for the transaction in the states that it writes.
+    /// Returns the positive number that identifies this transaction as the creator or spender of an object.
     fn writer(&self) -> Int {
         self.id.gt(0).ite(&self.id, &number(1))
     }
@@ -158,8 +158,8 @@ impl SymbolicTransaction {
         any(Role::ALL.map(|role| self.has_role(object, role)))
     }
 
-    /// Returns the condition that the transaction writes the object. Uses [`Role::writes`], so that the lemmas also
-    /// cover the code that slices histories.
+    /// Returns the condition that the transaction writes the object. The prover splits long histories with the same
+    /// [`Role::writes`] function, so the lemmas also justify that splitting.
     pub(super) fn writes(&self, object: &Dynamic) -> Bool {
         any(Role::ALL.into_iter().filter(|role| role.writes()).map(|role| self.has_role(object, role)))
     }

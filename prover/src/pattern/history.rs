@@ -1,53 +1,56 @@
-//! The pattern of one object's history in a batch, and its division into windows.
+//! The pattern for the access history of one object (an output, terms or a note) in a batch. Long histories are split
+//! into windows.
 
 use borsh::BorshSerialize;
 
 use super::{ClaimedExecution, Comparison, Role};
 
-/// A history with at most this many accesses is proved as a whole.
+/// The maximum number of accesses in a history that is proved without being split into windows.
 const UNSPLIT_ACCESSES_MAX: usize = 2;
-/// A valid history has one creation and one committed spend at most.
+/// The maximum number of writes in an output's valid history: one creation and one committed spend.
 const WRITES_MAX: usize = 2;
 
-/// The [state](crate::rules) of an object, with its writers numbered from 1 in order of appearance.
+/// The [state](crate::rules) of an output, terms or note: 0 if absent, `w` if created by transaction `w`, and `-w` if
+/// spent by it. Transactions are numbered from 1 in order of appearance.
 pub type StateNumber = i32;
 
-/// Everything that a batch claims about one object. No state in it is computed by the prover.
+/// The access history of one output, terms or note in a batch. Every state comes from the evidence; the prover computes
+/// none.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, BorshSerialize)]
 pub struct HistoryPattern {
     /// The state before the batch.
     pub initial: StateNumber,
-    /// The claims in log order.
+    /// The accesses and recorded states, in log order.
     pub events: Vec<HistoryEvent>,
 }
 
-/// One claim about an object.
+/// An access or a recorded state in the history of an output, terms or note.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize)]
 pub enum HistoryEvent {
-    /// A transaction names the object.
+    /// A transaction accesses the output, terms or note.
     Access(AccessPattern),
-    /// The evidence lists this state between two chunks, or after the batch.
+    /// The state that the evidence records between two chunks, or after the batch.
     Listed(StateNumber),
 }
 
-/// A transaction's access to an object.
+/// A transaction's access to an object (an output, terms or a note).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize)]
 pub struct AccessPattern {
     /// How the transaction uses the object.
     pub role: Role,
     /// The transaction's claimed result.
     pub claim: ClaimedExecution,
-    /// The transaction is recorded as committed.
+    /// Whether the transaction is recorded as committed.
     pub commits: bool,
-    /// The transaction is executed, and the previous access belongs to the same group.
+    /// Whether the transaction is executed and belongs to the same atomic group as the previous access.
     pub continues_group: bool,
-    /// How the object's index compares with the index of the object that the rejection cites. `Less` if no object is
-    /// cited.
+    /// The position of this access relative to the access that caused the transaction's rejection, or `Less` if there
+    /// is none.
     pub relative_index: Comparison,
-    /// The state that the rejection reports for this object, or else 0.
+    /// The accessed object's state as reported in the transaction's rejection, or 0 if none is reported.
     pub cited_state: StateNumber,
-    /// The number that identifies this transaction among the object's writers, or 0 if it is not claimed to write the
-    /// object.
+    /// A small number that identifies this transaction as the object's creator or spender, or 0 if its claimed result
+    /// does not modify the object.
     pub writer: StateNumber,
     /// The state that the transaction is claimed to have observed.
     pub observed: Option<StateNumber>,
@@ -63,10 +66,12 @@ impl HistoryEvent {
 }
 
 impl HistoryPattern {
-    /// The windows of a long history, or `None` if it has to be proved as a whole.
+    /// Splits a long history into windows that are proved separately. Returns `None` if the history must be proved as a
+    /// whole.
     ///
-    /// A window has the accesses of one group, after the creation and the committed spends that precede it anywhere in the batch.
-    /// It starts from the state before the batch, so no state passes from one window to the next. The lemma `windows` justifies this.
+    /// Each window contains the accesses of one atomic group, preceded by the object's creation and committed spend if
+    /// they happened earlier in the batch. Every window starts from the state before the batch, so windows are
+    /// independent. The lemma named "windows" proves that this split is sound.
     pub(super) fn windows(&self) -> Option<impl Iterator<Item = Self>> {
         let accesses = self.events.iter().filter_map(HistoryEvent::access);
         let is_context =
@@ -78,7 +83,7 @@ impl HistoryPattern {
         let groups = self.events.chunk_by(|_, next| next.access().is_some_and(|access| access.continues_group));
         Some(groups.map(move |group| {
             let mut window = Self { initial: self.initial, events: [context.as_slice(), group].concat() };
-            // a repeated read makes the same claim about the same state
+            // Drop consecutive identical reads, because they add nothing to the proof.
             window.events.dedup_by(|one, other| one == other && one.access().is_some_and(|it| !it.role.writes()));
             window.renumber();
             let writes = group.iter().filter_map(HistoryEvent::access).filter(is_context);

@@ -10,16 +10,18 @@ pub const WINDOW_ACCESSES_MAX: usize = 4;
 /// stands for "no policy".
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize)]
 pub struct PolicyOrderPattern {
-    /// The policy in force before the window.
+    /// The number of the signing policy that was in force before the first of `accesses`.
     pub initial: u8,
     /// The accesses in log order. Equal consecutive reads appear once.
     pub accesses: Vec<PolicyAccess<u8>>,
 }
 
-/// An authorisation, which reads a policy, or a change, which also writes one.
+/// An access to a party's signing policy. Authorising a transaction reads the policy, and a policy change also writes
+/// it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize)]
 pub struct PolicyAccess<Id> {
-    /// The policy that the transaction names. A signature of the founding key names "no policy".
+    /// The signing policy under which the transaction was signed, or the value for "no policy" if the party's founding
+    /// key signed it.
     pub observed: Id,
     /// The policy in force after a change.
     pub written: Option<Id>,
@@ -30,11 +32,12 @@ pub struct PolicyAccess<Id> {
 pub struct QuorumPattern {
     /// The action that the signatures authorise.
     pub purpose: SigningPurpose,
-    /// The spend, admin and recovery thresholds in force. A quorum that does not exist has none.
+    /// The spend, admin and recovery thresholds of the current policy, with `None` for a quorum that the policy does
+    /// not define.
     pub current: [Option<u8>; 3],
     /// The spend, admin and recovery thresholds of the policy that a change proposes.
     pub proposed: [Option<u8>; 3],
-    /// The number of keys in each class, over all keys that signed or are in the proposed policy.
+    /// The number of keys in each [`KeyClass`]. Covers every key that signed or is in the proposed policy.
     pub keys: Vec<(KeyClass, u32)>,
 }
 
@@ -45,18 +48,18 @@ pub enum SigningPurpose {
     Spend,
     /// The replacement of a policy.
     Set,
-    /// The start of a recovery.
+    /// The start of a key recovery.
     StartRecovery,
-    /// The cancellation of a recovery.
+    /// The cancellation of a pending key recovery.
     Veto,
-    /// The completion of a recovery.
+    /// The completion of a key recovery.
     CompleteRecovery,
 }
 
-/// The properties of a key on which the rules depend.
+/// The properties of a key that matter to the quorum rules: whether it signed, and its roles.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize)]
 pub struct KeyClass {
-    /// The key has signed.
+    /// Whether the key has signed.
     pub signed: bool,
     /// Whether the key has the spend, admin, recovery and read-only role, respectively, in the policy in force.
     pub current: [bool; 4],
@@ -64,42 +67,42 @@ pub struct KeyClass {
     pub proposed: [bool; 4],
 }
 
-/// A policy change, as relations between the party's prior state and its claimed next state.
+/// The pattern of a signing policy change. It records how the party's claimed new state relates to its previous state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize)]
 pub struct TransitionPattern {
-    /// The kind of change.
+    /// The kind of signing policy change.
     pub purpose: SigningPurpose,
-    /// The change is claimed to have committed.
+    /// Whether the ledger claims that the policy change committed.
     pub committed: bool,
-    /// A recovery is pending before the change.
+    /// Whether a key recovery was pending before the policy change.
     pub was_pending: bool,
-    /// A recovery is pending after the change.
+    /// Whether a key recovery is pending after the policy change.
     pub is_pending: bool,
-    /// The policy in force, its id and its activation position are unchanged.
+    /// Whether the change leaves the active policy, its id and its activation position unchanged.
     pub keeps_policy: bool,
-    /// The change's policy is in force from this log position, with the id that follows the previous one.
+    /// Whether the proposed policy takes effect at the change's log position, with the next policy id.
     pub activates_proposed: bool,
-    /// The policy of the pending recovery is in force from this log position, with the id that follows the previous
-    /// policy's id.
+    /// Whether the pending recovery's policy takes effect at the change's log position, with the next policy id.
     pub activates_pending: bool,
-    /// The change's policy is pending, starting at this log time.
+    /// Whether the proposed policy becomes a pending recovery that starts at the change's log time.
     pub awaits_proposed: bool,
-    /// The revision increases by one.
+    /// Whether the change increments the revision number of the party's policy state.
     pub increments_revision: bool,
-    /// The change refers to the most recently started recovery attempt.
+    /// Whether the policy change refers to the most recently started key recovery attempt.
     pub names_last_attempt: bool,
-    /// The change refers to the next recovery attempt, which has not started yet.
+    /// Whether the policy change refers to the next key recovery attempt, which has not started yet.
     pub names_next_attempt: bool,
-    /// The count of recoveries becomes the number in the change.
+    /// Whether the party's new count of recovery attempts equals the attempt number in the policy change.
     pub records_attempt: bool,
-    /// The count of recoveries becomes zero.
+    /// Whether the party's count of recovery attempts is zero after the policy change.
     pub resets_attempts: bool,
-    /// More than an hour of log time has passed since the previous batch.
+    /// Whether more than an hour of log time has passed since the previous batch. At most one hour per batch counts
+    /// towards a key recovery delay.
     pub has_time_leap: bool,
-    /// Whether the pending recovery is due, in two cases: the recovery clock advances by the full time since the
-    /// previous batch, or by one hour.
+    /// Whether the pending key recovery's delay has elapsed. The first element counts all log time since the previous
+    /// batch, and the second counts only the one-hour maximum.
     pub is_due: [bool; 2],
-    /// Whether the claimed due time equals the recovery clock plus the recovery delay, in two cases: the clock advances
-    /// by the full time since the previous batch, or by one hour.
+    /// Whether a new key recovery's claimed due time is exactly one recovery delay from now. The first element counts
+    /// all log time since the previous batch, and the second counts only the one-hour maximum.
     pub due_time_matches_delay: [bool; 2],
 }

@@ -8,16 +8,17 @@ use crate::formula::ViolationLabel;
 use crate::index::BatchIndex;
 use crate::pattern::Role;
 
-/// The most transactions that a counterexample names besides the one with the wrong claim.
+/// The maximum number of conflicting transactions that a counterexample lists after the offending transaction.
 const CONFLICTING_TRANSACTIONS_MAX: usize = 8;
 
-/// Lists the transaction with the wrong claim, followed by those that it conflicts with.
+/// Builds a counterexample that lists the offending transaction, followed by the transactions that conflict with it.
 pub(super) fn explain(index: &BatchIndex<'_>, instance: &Instance, label: ViolationLabel) -> Counterexample {
     let ViolationLabel { invariant, part, cause } = label;
     let object = if let Subject::Object(object) = instance.subject { Some(object) } else { None };
     let output = object.and_then(|object| index.output(object));
     let mut counterexample = Counterexample { output: output.map(|it| it.id), ..Counterexample::new(invariant, cause) };
-    // a listed state is attributed to the last transaction before it
+    // Find the offending transaction. A wrong state at a chunk boundary is attributed to the last transaction before
+    // it.
     let parts = instance.part_transactions(index);
     let Some(&offender) = parts[..=part.unwrap_or(0)].iter().flatten().next_back() else { return counterexample };
     let entry = index.transactions[offender].entry;
@@ -45,7 +46,7 @@ pub(super) fn explain(index: &BatchIndex<'_>, instance: &Instance, label: Violat
     })
 }
 
-/// The transactions of the batch that the offender's claim contradicts.
+/// Returns the batch's transactions that contradict the claimed result of transaction `offender`.
 fn conflicting_transactions(
     index: &BatchIndex<'_>,
     instance: &Instance,
@@ -61,7 +62,7 @@ fn conflicting_transactions(
         }
         Subject::Group => {
             let mut members: Vec<usize> = index.units[unit].clone().collect();
-            // the first member of each run of equal outcomes
+            // Keep only the first of any consecutive group members that have the same outcome.
             members.dedup_by_key(|it| &entry(it).outcome);
             members
         }

@@ -1,4 +1,5 @@
-//! Nothing unproved counts as proved: solver limits, canonical patterns and vacuous proofs.
+//! Tests that the prover never reports a false proof because of a solver resource limit, pattern canonicalisation or a
+//! vacuous proof obligation.
 
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ use crate::honest::cases;
 use crate::sample_history::{SampleHistory, forgeries};
 use crate::support::key;
 
-/// A prover whose first attempt at every query reaches its resource limit at once.
+/// Returns a prover whose solver resource limit is so low that the first attempt at every query fails.
 fn starved_prover(retries: u32) -> Prover {
     let solver = SolverSettings { resource_limit: 1, retries, ..SolverSettings::default() };
     Prover::new(ProverSettings { solver, ..ProverSettings::default() })
@@ -64,7 +65,8 @@ fn retries_raise_the_resource_limit_until_a_query_is_decided() {
 
 #[test]
 fn the_watchdog_delays_a_result_without_changing_it() {
-    // eight pigeons do not fit in seven holes, which takes a solver thousands of conflicts to show
+    // Build a deliberately slow query: the pigeonhole problem for eight pigeons and seven holes, which takes the solver
+    // thousands of conflicts to refute.
     let sits = |pigeon: u32, hole: u32| Bool::new_const(pigeon * 7 + hole);
     let mut formula = Formula::default();
     for pigeon in 0..8 {
@@ -79,7 +81,7 @@ fn the_watchdog_delays_a_result_without_changing_it() {
     let (watchdog, resource_limit) = (Duration::from_millis(3), u32::MAX);
     let mut solver =
         ObligationSolver::new(SolverSettings { watchdog, resource_limit, retries: 0, ..SolverSettings::default() });
-    // the watchdog runs on a thread of its own, which a busy machine may not schedule in time
+    // Repeat the query until it is interrupted, because a busy machine may not schedule the watchdog thread in time.
     let mut queries = 0;
     while solver.statistics().interrupted == 0 {
         assert_eq!(solver.decide(&formula), SolverResult::Proved);
@@ -124,7 +126,8 @@ fn no_obligation_is_vacuous() {
         let formula = encode(&pattern);
         assert_eq!(solver.is_satisfiable(&formula), Some(true), "{pattern:?}");
         assert_eq!(solver.decide(&formula), SolverResult::Proved);
-        // without its hypotheses and definitions, nothing can be proved
+        // Check that the obligation is not trivially true: the solver must refute it once its hypotheses and
+        // definitions are removed.
         let bare = Formula { assertions: Vec::new(), ..formula };
         assert!(matches!(solver.decide(&bare), SolverResult::Refuted(_)), "{pattern:?}");
     }

@@ -1,4 +1,5 @@
-//! Z3 alone finds each kind of conflict between two transactions of a batch, however far apart they are.
+//! Tests that Z3, without help from the replay, finds each kind of conflict between two transactions of a batch,
+//! however far apart they are.
 
 use checker::collect::{BatchClaims, CHUNK_TRANSACTIONS_MAX};
 use checker::{Chunk, Fate, Invariant, Verdict};
@@ -20,7 +21,7 @@ use crate::{fixture, forger};
 
 const NOW: LogTime = LogTime::from_unix_millis(1_000);
 const COMMITTED: RecordedOutcome = RecordedOutcome::Committed { chosen: Vec::new() };
-/// Enough transactions between a pair to put it into different chunks.
+/// The number of transactions to insert between two conflicting transactions so that they fall into different chunks.
 const CROSS_CHUNK_DISTANCE: usize = CHUNK_TRANSACTIONS_MAX + 10;
 
 fn dollar(owner: &str) -> Contract {
@@ -50,7 +51,7 @@ fn spend(nonce: u64, creator: &Body) -> Body {
     )
 }
 
-/// The only transaction before the batch.
+/// Returns the transaction that issues one dollar to Alice. It is the only transaction before the batch under test.
 fn funding() -> Body {
     body(0, issuance())
 }
@@ -81,7 +82,8 @@ fn submission(members: &[Body]) -> TestSubmission {
     TestSubmission::new(members.iter().map(sign).collect())
 }
 
-/// A batch as the real ledger applies it, and a false version in which its first and last transaction conflict.
+/// A test case with two versions of a batch's evidence: the real ledger's, and a falsified version in which the first
+/// and last transactions conflict.
 struct Conflict {
     pair: [TransactionId; 2],
     valid: Vec<Chunk>,
@@ -101,8 +103,8 @@ impl Conflict {
         Self { pair, valid, falsified: forger::chunks(&claims, &replay, CHUNK_TRANSACTIONS_MAX) }
     }
 
-    /// Builds a conflict with `distance` expired duplicates of `last` between the pair. They lengthen the history that
-    /// the pair shares, so that it is divided into windows.
+    /// Builds a test case in which `distance` expired copies of `last` separate `first` and `last`. The copies lengthen
+    /// the history of the contested state, so that the prover splits it into windows.
     fn between(first: Body, last: Body, distance: usize, falsify: impl FnOnce(&mut BatchClaims)) -> Self {
         let duplicates = (100..).take(distance).map(|nonce| Body { nonce, valid_until: NOW, ..last.clone() });
         Self::from_submissions(
@@ -140,7 +142,8 @@ fn conflicts(distance: usize) -> Vec<(&'static str, Invariant, Conflict)> {
         let listed = chunks.last_mut().unwrap().touched.iter_mut().find(|output| output.id == contested);
         listed.unwrap().after = Fate::Spent { by: loser };
     });
-    // every chunk is then consistent in itself
+    // Hide the double spend by marking the output as unspent at the start of each later chunk, so that each chunk looks
+    // valid on its own.
     let hidden_double_spend = pair(&first, &second, &commit_last).edited(|chunks, _| {
         for output in chunks[1..].iter_mut().flat_map(|chunk| &mut chunk.touched).filter(|it| it.id == contested) {
             output.before = Fate::Live { created_at: Sequence::new(0) };
@@ -226,7 +229,7 @@ fn a_double_spend_is_found_in_the_longest_history_which_needs_few_patterns() {
     let [few, many] =
         [&short, &longest].map(|it| Decomposition::from_chunks(&chunk_refs(&it.valid), true, 0).patterns.len());
     assert_eq!(few, many);
-    // the audit of the first transaction proves the history as a whole
+    // Enable audits, so that the solver also proves the output's whole history in one query instead of in windows.
     let audited = Prover::new(ProverSettings { audit_every: 2, ..ProverSettings::default() })
         .solve_batch(&chunk_refs(&longest.valid), true);
     assert_eq!((audited.verdict, audited.statistics.solver_unknown), (Verdict::Proved, 0));

@@ -113,7 +113,8 @@ fn a_chunk_with_more_than_65535_outputs_is_proved() {
         writer.spend(Vec::new(), outputs);
         history.push(writer.batch(1));
     }
-    // 400 transactions make chunks of 200, and the fourth group extends the first chunk to 256 commands
+    // Put all 256 commands into one chunk. A batch of 400 transactions is normally split after 200, but the first chunk
+    // is extended to the end of the fourth atomic group.
     (0..256).for_each(|command| writer.transfer(command % 32, 256));
     let filler = writer.position(32, 1, 1);
     (256..400).for_each(|_| drop(writer.spend(Vec::new(), vec![filler])));

@@ -1,4 +1,4 @@
-//! Obligations as SMT-LIB, checked by all other solvers that this machine has.
+//! Tests that proof obligations exported as SMT-LIB have the same results in the external solvers that are installed.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -9,14 +9,14 @@ use prover::export::{SmtFile, batch_file, pattern_files};
 
 use crate::sample_history::{SampleHistory, forgeries};
 
-/// Programs that read SMT-LIB 2 from standard input, with the arguments for it.
+/// The external solver binaries, each with the arguments that make it read SMT-LIB 2 from standard input.
 const SOLVERS: [(&str, &[&str]); 2] = [("z3", &["-in"]), ("cvc5", &["--lang=smt2", "-"])];
 
 pub(crate) fn obligations(chunks: &[Chunk]) -> Vec<SmtFile> {
     prover::batches(chunks).filter_map(|batch| pattern_files(&batch).ok()).flatten().collect()
 }
 
-/// All obligations in one text, with a reset after each.
+/// Concatenates the proof obligations into one SMT-LIB script, with a `(reset)` command after each.
 fn combined_script(obligations: &[SmtFile]) -> String {
     obligations.iter().fold(String::new(), |mut text, obligation| {
         writeln!(text, "{}\n(reset)", obligation.text).unwrap();

@@ -14,12 +14,12 @@ use crate::forger::{self, Falsification, FalsifiedHistory};
 use crate::history::histories;
 use crate::honest::{cases, with_prover};
 
-/// Whether the batch was reported truthfully, which the solver has to confirm. `None` if only the replay can decide
-/// it.
+/// Checks that the solver proves the batch if and only if the naive model accepts it. Returns whether the model accepts
+/// the batch, or `None` if only the replay can decide it.
 fn agrees_with_the_model(falsified: &FalsifiedHistory, transactions_max: usize) -> Result<Option<bool>, TestCaseError> {
     let FalsifiedHistory { replay, model, earlier_transactions, claims } = falsified;
-    // only the replay knows whether a transaction is sequenced twice, terms settled earlier, or a group was barred by a
-    // sequenced member
+    // Skip batches that may repeat a transaction, a settlement or a note. Only the replay has the history to check
+    // these, or to check a group that failed because a member was already sequenced.
     if forger::has_duplicates(claims, earlier_transactions) || settles_again(claims, earlier_transactions) {
         return Ok(None);
     }
@@ -44,7 +44,7 @@ fn agrees_with_the_model(falsified: &FalsifiedHistory, transactions_max: usize) 
     Ok(Some(is_true))
 }
 
-/// Whether the batch contains terms or a note that an earlier batch may have committed, or is said to have.
+/// Returns whether the batch reuses terms or a note from an earlier batch, or rejects a transaction for such reuse.
 fn settles_again(batch_claims: &BatchClaims, earlier_transactions: &[Transaction]) -> bool {
     let keys = |transaction: &Transaction| {
         let mut open = rules::open_terms(&transaction.body.intent);

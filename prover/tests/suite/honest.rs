@@ -1,5 +1,5 @@
-//! No false alarms: every history of the real ledger is proved, by the solver alone and by solver and replay
-//! together.
+//! Tests that the prover raises no false alarms. Every history that the real ledger produces must be proved, both by
+//! the solver alone and together with the replay.
 
 use checker::Replay;
 use proptest::prelude::*;
@@ -10,13 +10,14 @@ use prover::{Prover, ProverSettings};
 use crate::fixture;
 use crate::history::{Batch, histories, histories_with_commands};
 
-/// Random histories per test. `SERIATIM_CHECK_CASES` sets another number.
+/// Returns a proptest configuration that runs `default` cases, unless the environment variable `SERIATIM_CHECK_CASES`
+/// overrides the number.
 pub(crate) fn cases(default: u32) -> ProptestConfig {
     let requested = std::env::var("SERIATIM_CHECK_CASES").ok().and_then(|cases| cases.parse().ok());
     ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(requested.unwrap_or(default)) }
 }
 
-/// One prover for all cases of a thread, so that known patterns are reused.
+/// Calls `use_prover` with a thread-local prover, so that test cases share its cache of proved patterns.
 pub(crate) fn with_prover<R>(use_prover: impl FnOnce(&mut Prover) -> R) -> R {
     thread_local! {
         static PROVER: std::cell::RefCell<Option<Prover>> = const { std::cell::RefCell::new(None) };

@@ -1,4 +1,5 @@
-//! The lemmas hold, are not vacuous, need each of their hypotheses, and change only with the encoder version.
+//! Tests that the prover's lemmas are provable, are not vacuous, need all their hypotheses, and change only when the
+//! encoder version does.
 
 use prover::export::lemma_files;
 use prover::lemmas::{lemmas, prove};

@@ -1,4 +1,4 @@
-//! Tests the prover with true and false evidence of the real ledger.
+//! Tests the prover with genuine and falsified evidence from the real ledger.
 #![expect(clippy::unwrap_used, clippy::wildcard_enum_match_arm, reason = "tests")]
 
 use testing::{fixture, forger, history, sample_history, support};

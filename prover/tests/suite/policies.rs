@@ -1,4 +1,4 @@
-//! Signing policies: the replay and the solver each accept what the real ledger does, and refute what it refuses.
+//! Tests that the replay and the solver each enforce signing policies exactly as the real ledger does.
 
 mod harness;
 mod random;

@@ -7,14 +7,16 @@ use prover::{Prover, ProverSettings};
 use crate::fixture;
 use crate::sample_history::{Forgery, SampleHistory, forgeries};
 
-/// A prover whose cache has every pattern of the true history, and that never audits.
+/// Returns a prover that has cached every pattern of the genuine `history`. Audits, which would bypass the cache, are
+/// disabled.
 fn warm_prover(history: &SampleHistory) -> Prover {
     let mut prover = Prover::new(ProverSettings { audit_every: 0, ..ProverSettings::default() });
     assert_eq!(solver_verdict(&mut prover, &history.honest_chunks()), Verdict::Proved);
     prover
 }
 
-/// The solver's first verdict that is not a proof.
+/// Runs the solver on each batch in `chunks`. Returns the first verdict other than `Proved`, or `Proved` if there is
+/// none.
 fn solver_verdict(prover: &mut Prover, chunks: &[checker::Chunk]) -> Verdict {
     let verdicts = prover::batches(chunks).map(|batch| prover.solve_batch(&batch, false).verdict);
     verdicts.into_iter().find(|verdict| !verdict.is_proved()).unwrap_or(Verdict::Proved)
@@ -37,9 +39,11 @@ fn the_solver_refutes_every_forgery_that_is_visible_in_a_chunk() {
             match solver_verdict(&mut prover, &(forgery.forge)(&history)) {
                 Verdict::Refuted(found)
                     if forgery.is_detected_by_solver && names_expected_transactions(&history, &forgery, &found) => {}
-                // the solver assumes frontiers and the states before; the replay and the composer check them
+                // The solver is expected to miss some forgeries, because it trusts the frontiers and initial states in
+                // the evidence. The replay and the chunk composition check verify those.
                 Verdict::Proved if !forgery.is_detected_by_solver => {}
-                // reordered or repeated chunks of one batch also contradict each other
+                // The solver may also detect reordered or repeated chunks within a batch, because they contradict each
+                // other.
                 Verdict::Refuted(_) if forgery.invariant == Invariant::Composition => {}
                 other => failures.push(format!("{} with {cache} cache: {other}", forgery.name)),
             }

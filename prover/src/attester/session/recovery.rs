@@ -23,43 +23,46 @@ use tokio::time::{Instant, timeout};
 use super::{LedgerFollower, SessionEnd};
 use crate::attester::continuity::{self, Continuity};
 
-/// The first and the longest pause between attempts to reach a gap. An attempt may download a checkpoint.
+/// The initial and maximum backoff between attempts to close a proof gap. Each attempt may download a checkpoint.
 const GAP_RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(900));
-/// How long the archive may take to list its contents. Its own retries last many minutes, during which nothing is attested.
+/// The timeout for listing the archive's contents. Without it, the archive's own retries would block attestations for
+/// many minutes.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The state of a prover's attempts to get past pruned batches.
+/// The state of a prover's attempts to resume after the nodes have pruned batches that it needs.
 #[derive(Debug, Default)]
 pub(super) struct Recovery {
-    /// The ledger's proof coverage when the session began.
+    /// The ledger's record of proved batches and proof gaps, as read when the prover last connected.
     pub(super) coverage: Coverage,
-    /// Whether to try the archive before another prover's checkpoint. Set if several provers must agree, because they
-    /// should not share state.
+    /// Whether to try the archive before another prover's checkpoint. This is set if the ledger requires several
+    /// provers, because sharing a checkpoint would make them less independent.
     pub(super) prefers_archive: bool,
-    /// The batch after which the attestation chain continues if no batch is skipped. For a successor key, the
-    /// predecessor determines this batch.
+    /// The last batch that this prover has attested. For a new key that replaces an older key, the value comes from the
+    /// older key's attestations.
     pub(super) chain_end: u64,
-    /// If set, the attestation chain skips all batches up to and including this one.
+    /// If set, the prover does not attest the batches up to and including this batch number.
     pub(super) skip_to: Option<u64>,
-    /// The batches whose checkpoints could not be loaded when the last session began.
+    /// The batch numbers of checkpoints that failed to load when the replay was last restored.
     pub(super) unusable_checkpoints: BatchSet,
     /// Whether pruned batches are to be read from the archive.
     uses_archive: bool,
-    /// Whether the last session read from the archive.
+    /// Whether the replay has processed batches from the archive since it was last restored.
     pub(super) has_read_archive: bool,
     /// The error messages from the checkpoint sources and the archive in the last attempt.
     failures: Vec<String>,
-    /// The time of the next attempt to close unreachable gaps, and the current backoff.
+    /// The time of the next attempt to close proof gaps after a failed attempt, and the current backoff.
     pub(super) gap_retry: Option<(Instant, Duration)>,
 }
 
 impl LedgerFollower {
-    /// Prepares the next session after a needed batch was found pruned. Fails with the reason if there is no way to continue.
+    /// Finds a checkpoint or archive from which to resume, after a node reported that a needed batch was pruned. Fails
+    /// with the reason if there is none.
     pub(super) async fn recover(&mut self, pruned: &Problem) -> Result<(), SessionEnd> {
         if is_injected(InjectedBug::LateAttestationIgnored) {
             return Err(SessionEnd::Stuck(pruned.to_string()));
         }
-        // An attestation from before a restart can commit late. One of the prover's own later checkpoints then suffices.
+        // Read the proof status again, because an attestation from before a restart can commit late. The prover can
+        // then resume from one of its own later checkpoints.
         let status = self.cluster_client.proof_status(Consistency::Linearizable).await?;
         let own = status.prover(&self.options.key.party()).map_or(0, |own| own.last_batch);
         self.recovery.coverage = self.cluster_client.coverage(Consistency::Linearizable).await?;
@@ -70,7 +73,8 @@ impl LedgerFollower {
         let before_needed = coverage.first_needing_proof(next) - 1;
         let before_retained = coverage.first_needing_proof(earliest.max(next)) - 1;
         let mut limits = if may_skip { vec![before_needed, before_retained] } else { vec![own] };
-        // Skipping retained batches that are unproved is the last resort. Before protocol 12, that gap would go unnoticed.
+        // As a last resort, accept a checkpoint that skips retained but unproved batches. This requires protocol 12,
+        // because earlier protocols would not record the resulting proof gap.
         limits.extend(coverage.is_tracked.then_some(u64::MAX));
         for limit in BTreeSet::from_iter(limits) {
             if let Some(start) = self.find_start_checkpoint(limit).await? {
@@ -87,7 +91,8 @@ impl LedgerFollower {
         )))
     }
 
-    /// Finds a checkpoint at or before this batch from which a replay can continue, and returns its batch.
+    /// Finds a checkpoint at or before `batch` from which a replay can continue, and returns the checkpoint's batch
+    /// number.
     pub(super) async fn find_start_checkpoint(&mut self, batch: u64) -> Result<Option<u64>, SessionEnd> {
         let earliest = self.recovery.coverage.earliest_evidence_batch.max(self.verdicts.earliest_batch);
         let mut local_checkpoint = self.checkpoint_up_to(batch)?;
@@ -111,7 +116,7 @@ impl LedgerFollower {
         Ok(None)
     }
 
-    /// The batches of this ledger that the archive has.
+    /// Lists the batches of this ledger that are stored in the archive.
     async fn archived_batches(&self, archive: &dyn LogArchive) -> Result<BatchSet, String> {
         let listed = timeout(LISTING_TIMEOUT, archive.contents()).await;
         let listed = listed.map_err(|_elapsed| format!("its storage did not respond within {LISTING_TIMEOUT:?}"))?;
@@ -129,7 +134,8 @@ impl LedgerFollower {
         false
     }
 
-    /// Imports a checkpoint of one of these batches, from `--replay-copy` or from another prover.
+    /// Imports a checkpoint taken within `batches`, from `--replay-copy` or from another prover. Returns its batch
+    /// number.
     async fn fetch_checkpoint(&mut self, batches: RangeInclusive<u64>) -> Option<u64> {
         if batches.is_empty() {
             return None;
@@ -146,7 +152,7 @@ impl LedgerFollower {
                 Ok(()) => self.import_checkpoint(file.clone(), batches.clone()).await,
                 Err(fault) => Err(fault),
             };
-            // the next download replaces a file that is left behind
+            // Ignore a failure to delete the file, because the next download overwrites it.
             drop(std::fs::remove_file(&file));
             match imported {
                 Ok(batch) => {
@@ -175,7 +181,8 @@ impl LedgerFollower {
         Ok(frontier.batch)
     }
 
-    /// Returns the proof gaps before the end of this key's attestation chain that the prover should try to close now.
+    /// Returns the proof gaps that this prover should try to close now. Only gaps before its last proved batch are
+    /// included.
     pub(super) fn closable_gaps(&self, coverage: &Coverage) -> BatchSet {
         let last_proved = coverage.proved_by.get(&self.options.key.party()).and_then(BatchSet::last);
         if self.shared.batch_before_gap().is_some()
@@ -183,13 +190,13 @@ impl LedgerFollower {
         {
             return BatchSet::default();
         }
-        // a predecessor's batches are left to other provers, so that one prover does not count twice
+        // Exclude the batches proved by this key or its predecessor, so that the same prover is not counted twice.
         let keys = self.options.predecessor.into_iter().chain([self.options.key.party()]);
         let behind = coverage.gaps.intersection(&(1..=last_proved.unwrap_or(0)).into());
         keys.filter_map(|key| coverage.proved_by.get(&key)).fold(behind, |gaps, proved| gaps.difference(proved))
     }
 
-    /// The first gap that this prover can reach.
+    /// Returns the first proof gap that this prover can replay from an available checkpoint or the archive.
     pub(super) async fn next_backfill(&mut self) -> Result<Option<RangeInclusive<u64>>, SessionEnd> {
         let gaps = self.closable_gaps(&self.recovery.coverage);
         for gap in gaps.ranges() {
@@ -220,7 +227,7 @@ impl LedgerFollower {
         let Some(archive) = self.dependencies.archive.clone().filter(|_| self.recovery.uses_archive) else {
             return Ok(None);
         };
-        // Reset the flag, so that the source is chosen again after a failure.
+        // Reset `uses_archive`, so that the prover chooses between the archive and a checkpoint again after a failure.
         (self.recovery.uses_archive, self.recovery.has_read_archive) = (false, true);
         let end =
             self.archived_batches(&*archive).await.map_err(|reason| archive_failed(&reason))?.first_missing(first);
@@ -233,7 +240,8 @@ type ArchivedEvidence = (BoxStream<'static, Result<BatchRecord, Problem>>, u64);
 
 fn archived_records(archive: Arc<dyn LogArchive>, first: u64) -> BoxStream<'static, Result<BatchRecord, Problem>> {
     let segments = stream::try_unfold((archive, first), |(archive, first)| async move {
-        // The archive serves one read at a time. A session stops polling this stream while an attestation reads the archive too.
+        // Read in a separate task to avoid a deadlock: the archive serves one read at a time, and the session stops
+        // polling this stream while it reads the archive for an attestation.
         let reader = Arc::clone(&archive);
         let read = seams::tasks::spawn(async move { reader.batches(first).await }).await;
         let batches = read.map_err(|ended| Problem::new(ProblemKind::Internal, ended.to_string()))??;
@@ -247,7 +255,8 @@ pub(super) fn archive_failed(reason: &str) -> SessionEnd {
     SessionEnd::Blocked(format!("the archive cannot be used: {reason}. See docs/runbooks/archive.md"))
 }
 
-/// Checks that the ledger's log extends this frontier. Nodes cannot compare an attestation with a batch that they have pruned.
+/// Verifies with a Merkle consistency proof that the ledger's log extends `frontier`. The prover must check this
+/// itself, because nodes cannot compare an attestation with a pruned batch.
 pub(super) async fn require_ancestor(client: &Client, frontier: &Frontier) -> Result<(), Problem> {
     let head = client.position(Consistency::Linearizable).await?;
     let proof = client.consistency(frontier.next, head.size).await?;

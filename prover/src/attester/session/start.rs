@@ -1,5 +1,5 @@
-//! Decides where a session starts: after the key's last attestation, before a gap that it can close, or for a new key,
-//! before the first unproved batch.
+//! Chooses the batch at which a prover session starts: after the key's last attestation, before a proof gap that the
+//! prover can close or, for a new key, before the first unproved batch.
 
 use checker::{Attestation, Frontier};
 use client::Consistency;
@@ -9,17 +9,18 @@ use proto::convert::{ProofStatus, ProverStatus};
 
 use super::{LedgerFollower, SessionEnd, end_after_all_failed};
 
-/// Where the prover's chain of attestations continues.
+/// The position at which the prover continues its chain of attestations.
 pub(super) struct ChainPosition {
     /// The hash that the next attestation must carry as its predecessor.
     pub(super) last_attestation: Hash,
-    /// The batch before the next attestation; `None` if the chain begins wherever the replay does.
+    /// The batch after which the next attestation starts, or `None` to start at the replay's current position.
     pub(super) last_batch: Option<u64>,
     /// The frontier after `last_batch`, if that batch was proved.
     pub(super) after: Option<Frontier>,
-    /// A batch that the replay has to return to, because the next one is unproved.
+    /// The batch to which the replay must rewind, if any. It is the batch just before an unproved batch.
     pub(super) rewind_to: Option<u64>,
-    /// The last batch of the gap, if the session closes one instead of continuing the chain.
+    /// If the prover has gone back to close a proof gap, the last batch of that gap. `None` if the prover is attesting
+    /// new batches.
     pub(super) backfill_until: Option<u64>,
 }
 
@@ -99,7 +100,8 @@ impl LedgerFollower {
             if let Some(verdicts) = self.verdicts.verdicts_of(&own_status.key) {
                 (refuted, inconclusive) = (verdicts.refuted.first().copied(), verdicts.inconclusive.first().copied());
             }
-            // the alarm outlasts a pruned attestation
+            // If the attestation that reported the failure has been pruned, take the batch number from the alarm in the
+            // prover's status, which the ledger retains.
             if let Some((batch, _)) =
                 own_status.alarm.as_ref().filter(|(batch, _)| *batch < self.verdicts.earliest_batch)
             {
@@ -111,7 +113,8 @@ impl LedgerFollower {
         Ok(())
     }
 
-    /// The batch before this key's first unproved batch, if it has no checkpoint yet and the replay can return to it.
+    /// Returns the batch just before this prover's first unproved batch, if a checkpoint should still be saved there.
+    /// Returns `None` if that checkpoint is not needed, already exists, or cannot be reached by a replay.
     fn missing_checkpoint(&self) -> Result<Option<u64>, SessionEnd> {
         let Some(batch) = self.shared.batch_before_gap() else { return Ok(None) };
         Ok((self.checkpoint_up_to(batch)? < batch && self.can_replay_to(batch)?).then_some(batch))
@@ -128,7 +131,8 @@ impl LedgerFollower {
         }
         self.verdicts.update(&self.cluster_client).await?;
         let mut gaps = self.verdicts.gaps(Some(predecessor), status.required);
-        // an alarm also marks a proof of a different history
+        // Also treat a batch as unproved if the ledger has raised an alarm about the previous key's attestation of it,
+        // because that key may have proved a different history.
         match configured.and_then(|it| it.alarm.as_ref()) {
             Some((batch, _)) if *batch >= self.verdicts.earliest_batch => gaps.push(*batch),
             Some((batch, _)) => tracing::error!(batch, "the batch that the previous key did not prove has been pruned"),
@@ -136,7 +140,7 @@ impl LedgerFollower {
         }
         let end =
             configured.map(|it| it.last_batch).or_else(|| Some(self.verdicts.verdicts_of(predecessor)?.last_batch));
-        // the coverage outlasts pruned attestations
+        // Also consult the ledger's proof coverage, which still lists batches whose attestations have been pruned.
         let end = end.max(self.recovery.coverage.proved_by.get(predecessor).and_then(BatchSet::last));
         let Some((gap, end)) = gaps.into_iter().min().zip(end) else {
             return match (configured, end) {
@@ -160,7 +164,8 @@ impl LedgerFollower {
         Ok(ChainPosition { last_batch: Some(last_batch), ..ChainPosition::NEW })
     }
 
-    /// Chooses the start for a key without a predecessor: the newest checkpoint that skips no unproved batch.
+    /// Chooses where a new prover key starts if it does not replace an older key. It starts at the newest checkpoint
+    /// that skips no unproved batch.
     async fn new_chain(&mut self, status: &ProofStatus) -> Result<ChainPosition, SessionEnd> {
         let newest = self.checkpoint_up_to(u64::MAX)?;
         if self.first_start_batch.is_some() || newest == 0 || status.attestations == 0 {
@@ -168,7 +173,8 @@ impl LedgerFollower {
         }
         self.verdicts.update(&self.cluster_client).await?;
         let mut gaps = self.verdicts.gaps(None, status.required);
-        // a checkpoint can be ahead of the attestations, for example if its key was removed while the prover was running
+        // Find the last proved batch, because the newest checkpoint can be ahead of it, for example if the prover's key
+        // was removed while the prover was running.
         let last_proved = match &self.recovery.coverage {
             coverage if coverage.is_tracked => coverage.proved.last().unwrap_or(0),
             _ => self.verdicts.last_proved(status.required),
@@ -179,7 +185,7 @@ impl LedgerFollower {
             let before = gap.saturating_sub(1);
             if let Some(start) = self.find_start_checkpoint(before).await? {
                 if start + 1 < self.verdicts.earliest_batch {
-                    // the archive's earlier batches are only replayed
+                    // Replay the archived batches before the proof gap without attesting them.
                     self.recovery.skip_to = Some(before);
                 }
                 tracing::warn!(batch = gap, "starting before a batch that an earlier key did not prove");
@@ -190,7 +196,8 @@ impl LedgerFollower {
         Ok(ChainPosition::NEW)
     }
 
-    /// Whether the ledger retains every batch after the checkpoint from which a replay would reach this batch.
+    /// Returns whether a replay can reach `batch`. That requires the ledger to retain every batch after the preceding
+    /// checkpoint.
     fn can_replay_to(&self, batch: u64) -> Result<bool, SessionEnd> {
         Ok(self.checkpoint_up_to(batch)?.saturating_add(1) >= self.verdicts.earliest_batch)
     }

@@ -1,4 +1,5 @@
-//! The real ledger with a replay and a prover that follow it. Keys are numbers, and those from 100 use P-256.
+//! A harness for signing policy tests that applies batches to the real ledger, and checks each with a replay and a
+//! prover. Test keys are numbered: keys below 100 use Ed25519, and the rest use P-256.
 
 use std::sync::LazyLock;
 
@@ -25,7 +26,8 @@ use crate::support::{TestLedger, identity, key};
 use crate::{fixture, forger};
 
 pub(super) const HOUR_MS: u64 = 3_600_000;
-/// The keys 0 to 4 are the founding keys of the parties in random histories.
+/// The names of the parties in random histories. Test keys 0 to 4 are derived from these names, and are the parties'
+/// founding keys.
 const NAMES: [&str; 5] = ["alice", "bob", "carol", "bank", "mint"];
 const FIRST_P256: usize = 100;
 
@@ -139,7 +141,7 @@ impl ProvedLedger {
         self.prove(&record)
     }
 
-    /// Applies and proves a batch in which everything has to commit.
+    /// Applies and proves `transactions` as one batch, asserts that they all commit, and returns the batch's chunks.
     pub(super) fn commit(&mut self, transactions: &[ReceivedTransaction]) -> Vec<Chunk> {
         let chunks = self.submit(&transactions.iter().map(|it| vec![it.clone()]).collect::<Vec<_>>());
         let committed = chunks.iter().flat_map(|chunk| &chunk.entries).filter(|entry| entry.outcome.is_committed());
@@ -166,7 +168,8 @@ impl ProvedLedger {
         chunks
     }
 
-    /// The evidence of a faulty ledger that commits these transactions as its next batch.
+    /// Returns the evidence that a faulty ledger would produce if it committed `transactions` as its next batch without
+    /// checking them. The real ledger is not changed.
     pub(super) fn force_commit(&self, transactions: &[ReceivedTransaction]) -> Vec<Chunk> {
         let (frontier, log_time) = (self.replay.frontier(), self.now);
         let line = |received: &ReceivedTransaction| {
@@ -191,7 +194,8 @@ impl ProvedLedger {
         forger::chunks(&batch_claims, &self.replay, self.chunk_size)
     }
 
-    /// The verdicts of the replay alone and of the solver alone. The solver gets no help from the stateless rules.
+    /// Checks `chunks` with the replay and with the solver separately, and returns both verdicts in that order. The
+    /// solver's verdict does not rely on stateless validation.
     pub(super) fn verdicts(&self, chunks: &[Chunk]) -> [Verdict; 2] {
         let mut replay = self.replay.clone();
         let by_replay = chunks.iter().find_map(|chunk| replay.accept(chunk).err()).map(Verdict::from);
@@ -205,7 +209,7 @@ impl ProvedLedger {
         self.table.states.get(&party(owner)).map(|state| state.id)
     }
 
-    /// A transaction without inputs, which commits if it is authorised.
+    /// Returns a unique transaction body that has no inputs, and therefore commits whenever `signers` authorise it.
     pub(super) fn body(&self, mut signers: Vec<Party>) -> Body {
         signers.sort_unstable();
         let grant =

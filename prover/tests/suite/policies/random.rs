@@ -1,4 +1,4 @@
-//! Seeded histories of the real ledger, and histories at its limits.
+//! Tests proofs of signing policies on randomly generated histories, and on histories at the protocol's limits.
 
 use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
@@ -23,10 +23,11 @@ use crate::history::{histories, histories_with_commands};
 use crate::honest::cases;
 use crate::support::key;
 
-/// The pool of key numbers. It is small, so that roles and successive policies share keys.
+/// The test keys from which random policies are built. There are only a few, so that quorums and successive policies
+/// often share keys.
 const KEYS: [usize; 6] = [0, 1, 10, 11, 12, 100];
 
-/// Writes authorisations and changes, most of which are valid.
+/// Generates random authorisations and policy changes, most of which are valid.
 struct PolicyGenerator(TestRunner);
 
 impl PolicyGenerator {

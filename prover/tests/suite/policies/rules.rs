@@ -1,4 +1,5 @@
-//! False evidence for every policy rule, checked with a warm cache.
+//! Tests that the prover refutes a violation of each signing policy rule, even when its cache already contains the
+//! patterns of valid transactions.
 
 use std::time::Duration;
 
@@ -19,8 +20,8 @@ use crate::exported::{assert_other_solvers_agree, obligations, solve_with_linked
 use crate::forger;
 use crate::honest::with_prover;
 
-/// Party 0 has spend keys 10, 11 and 100, admin keys 20 and 21, and recovery keys 30 and 31 with a delay of two hours. Each
-/// threshold is 2.
+/// Returns a ledger on which party 0 has a multi-signature policy: spend keys 10, 11 and 100, admin keys 20 and 21, and
+/// recovery keys 30 and 31. Each threshold is 2, and the recovery delay is two hours.
 fn custodian_ledger() -> ProvedLedger {
     let mut ledger = ProvedLedger::new();
     let policy = Policy::new(quorum(2, &[10, 11, 100]), quorum(2, &[20, 21]))
@@ -35,7 +36,8 @@ fn start_recovery(attempt: u64) -> PolicyAction {
     PolicyAction::StartRecovery { attempt, policy: Policy::single(public_key(40)) }
 }
 
-/// Asserts that the replay and the solver each refute the last transaction, and only that.
+/// Asserts that the replay and the solver each refute the last of `transactions` with `expected_text`, and accept the
+/// preceding transactions.
 #[track_caller]
 fn assert_refuted(ledger: &ProvedLedger, transactions: &[ReceivedTransaction], expected_text: &str) {
     let (last, valid) = transactions.split_last().unwrap();
@@ -164,7 +166,8 @@ fn a_recovery_is_refuted_if_early_vetoed_replayed_or_after_a_leap() {
     ledger.commit(&[ledger.spend(0, ledger.policy_id(0), &[40])]);
 }
 
-/// A ledger with a recovery that is due, and a valid next chunk for each kind of change.
+/// Returns a ledger whose pending key recovery is ready to complete, and four alternative valid next chunks, one for
+/// each kind of policy change.
 fn chunks_for_each_change() -> (ProvedLedger, [Chunk; 4]) {
     let mut ledger = custodian_ledger();
     ledger.commit(&[ledger.change(0, start_recovery(1), &[30, 31, 40])]);

@@ -1,4 +1,5 @@
-//! The ways in which a replay can start, and the encodings from before protocol 11.
+//! Tests that a replay restores signing policies from checkpoints and snapshots, and that encodings are unchanged until
+//! protocol 11 enables policies.
 
 use checker::checkpoint::{self, InMemoryCheckpoint};
 use checker::policies::ReplayedPolicies;
