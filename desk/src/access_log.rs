@@ -21,13 +21,14 @@ use crate::unauthenticated::{SUMMARY_INTERVAL, UnauthenticatedRequests};
 
 /// The length of the date prefix of an RFC 3339 timestamp.
 const DATE_LENGTH: usize = "2026-01-01".len();
-/// How much of a path is logged, in bytes.
+/// The maximum number of bytes of a request path that are logged.
 const PATH_BYTES_MAX: usize = 1_024;
 /// How many bytes of a path are logged for a request without a valid token.
 const UNAUTHENTICATED_PATH_BYTES_MAX: usize = 128;
 /// How many bytes of an HTTP method are logged.
 const METHOD_BYTES_MAX: usize = 16;
-/// How long a failed write fails readiness. It has to expire, because a desk that is not ready gets no requests to log.
+/// How long the desk reports that it is not ready after a failed write to the access log. The state must expire by
+/// itself, because a desk that is not ready receives no requests, so no successful write would clear it.
 const UNREADY_AFTER_FAILURE: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
@@ -36,17 +37,17 @@ pub(crate) struct AccessLog {
     /// The current date and its open log file, or `None` after a failed write.
     current_file: Mutex<Option<(String, File)>>,
     unauthenticated: Mutex<UnauthenticatedRequests>,
-    /// Set if the latest write failed.
+    /// The time of the latest write to the access log if that write failed, and `None` otherwise.
     failed_at: Mutex<Option<Instant>>,
 }
 
-/// The request that a line belongs to.
+/// Identifies a request and its sender in each line of the access log.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Requester {
     /// A random request id, which is returned in the `X-Request-Id` header.
     pub(crate) request: String,
     pub(crate) from: Option<IpAddr>,
-    /// The token's name; `None` if there was no valid one.
+    /// The name of the request's access token, or `None` if the request had no valid token.
     pub(crate) token: Option<String>,
 }
 
@@ -63,7 +64,8 @@ pub(crate) enum AccessEntry<'a> {
     Result { index: usize, reference: Option<&'a str>, transaction: Option<String>, code: Option<u16> },
     /// A transaction that was signed elsewhere is about to be sent.
     Submission { transaction: String },
-    /// An administrator is about to change something.
+    /// A change to the desk's state, such as a new token or setting, is about to be made. `what` is the kind of change
+    /// and `to` is the new value.
     Change { what: &'a str, to: serde_json::Value },
 }
 
@@ -104,8 +106,8 @@ impl AccessLog {
         self.failed_at.lock().is_some_and(|at| at.elapsed() < UNREADY_AFTER_FAILURE)
     }
 
-    /// Logs a request and its response status. Unauthenticated requests beyond the limit for the interval are only
-    /// counted.
+    /// Logs a request and its response status. Unauthenticated requests beyond the per-minute limit are only counted
+    /// for a later summary.
     pub(crate) fn write_request(
         &self,
         requester: &Requester,
@@ -126,7 +128,7 @@ impl AccessLog {
         let unauthenticated = std::mem::take(&mut *self.unauthenticated.lock());
         if unauthenticated.requests > 0 {
             let anonymous = Requester { request: String::new(), from: None, token: None };
-            // `write` has already logged any failure.
+            // Ignore the error, because `write` has already reported it in the desk's log.
             drop(self.write(&anonymous, &AccessEntry::Unauthenticated(&unauthenticated)));
         }
     }

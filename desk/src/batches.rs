@@ -62,8 +62,8 @@ impl ReadBatch {
         }
     }
 
-    /// Returns the batch's transactions in order. On a private ledger each takes a call, so only those selected by
-    /// `should_fetch` are returned.
+    /// Returns the batch's transactions in log order. On a private ledger each transaction needs a separate request, so
+    /// only the transactions selected by `should_fetch` are returned.
     pub(crate) async fn transactions(
         self,
         client: &Client,
@@ -95,7 +95,8 @@ impl ReadBatch {
     }
 }
 
-/// Whether a caller is in a transaction's audience.
+/// Returns whether the caller may see a transaction. A party-scoped caller sees only transactions that involve one of
+/// its parties.
 pub(crate) fn is_visible(visibility: &Visibility, (record, received): &TransactionWithOutcome) -> bool {
     let changed = received.policy_change().map(|signed| signed.change.party);
     !visibility.is_scoped()

@@ -1,5 +1,5 @@
-//! Finds recent transaction conflicts and their winners, across the whole ledger if it is open. Batches are scanned
-//! only on demand.
+//! Finds recent transaction conflicts, and the transaction that committed (the winner) in each. Unless the ledger is
+//! private, this covers all parties. Batches are scanned only on demand.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -13,13 +13,14 @@ use proto::Problem;
 
 use crate::batches::{self, TransactionWithOutcome};
 
-/// How far a scan goes back, in batches.
+/// The number of most recent batches that are scanned for conflicts.
 pub(crate) const SCAN_BATCHES: u64 = 2_000;
 /// The maximum number of bytes of batches that one scan reads. The next scan resumes where it stopped.
 const SCAN_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The number of most recent conflicts that are retained.
 pub(crate) const RACES_MAX: usize = 1_000;
-/// The maximum number of ledger lookups per scan for winning transactions that are not in the loser's batch.
+/// The maximum number of winning transactions that one scan fetches from the ledger. A fetch is needed when a
+/// conflict's winner and loser are in different batches.
 const LOOKUPS_MAX: usize = 64;
 
 #[derive(Debug)]
@@ -30,7 +31,7 @@ pub(crate) struct ContentionScanner {
 
 #[derive(Debug, Default)]
 struct ScanState {
-    /// The last batch that was read.
+    /// The number of the last batch that was scanned for conflicts.
     last_batch: u64,
     lost_races: VecDeque<LostRace>,
 }
@@ -40,7 +41,7 @@ pub(crate) struct LostRace {
     pub(crate) batch: u64,
     /// The first signer of the rejected transaction.
     pub(crate) loser: Option<Party>,
-    /// The first signer of the transaction that won; `None` while it is not known.
+    /// The first signer of the transaction that won the conflict, or `None` if the signer is not known.
     pub(crate) winner: Option<Party>,
     pub(crate) resource: ContendedResource,
     pub(crate) output: Option<OutputId>,
@@ -57,7 +58,7 @@ pub(crate) enum ContendedResource {
     Reference,
 }
 
-/// The transaction that a rejection names as the winner.
+/// Returns the id of the winning transaction if `outcome` is a rejection caused by a conflict.
 pub(crate) fn winner_of(outcome: &RecordedOutcome) -> Option<TransactionId> {
     let RecordedOutcome::Rejected(
         Rejection::InputSpent { winner, .. }

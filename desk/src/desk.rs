@@ -30,11 +30,11 @@ pub struct DeskOptions {
     pub data_dir: PathBuf,
     /// The signing keys of the parties that the desk acts for.
     pub keys: Arc<dyn KeyService>,
-    /// The file of the address book.
+    /// The path of the address book, which maps names to parties and assets.
     pub address_book: PathBuf,
-    /// The file with the administrator's token. It is made if it does not exist.
+    /// The path of the file that contains the administrator's token. The file is created if it does not exist.
     pub token_file: PathBuf,
-    /// The contention strategies.
+    /// The contention strategy that the desk uses to fund payments of each asset.
     pub strategies: StrategyChoice,
     /// Whether to set the existing journal aside and rebuild it from the ledger.
     pub new_journal: bool,
@@ -59,7 +59,7 @@ pub struct Desk {
 }
 
 impl Desk {
-    /// Opens the desk's files. Needs no node, but must be called on a runtime.
+    /// Opens the desk's files without needing a reachable node. Must be called within a Tokio runtime.
     ///
     /// # Errors
     /// Fails if a file is unusable, another desk is using the data directory, or the strategy settings are invalid.
@@ -127,19 +127,20 @@ impl Desk {
         self.trust.get_or_init(|| TrustWatch::new(file));
     }
 
-    /// Accepts the operator's assurance that the ledger contains all of the journal's events, when the history that
-    /// would prove it has been pruned. Call this before [`Self::run`].
+    /// Makes the desk assume that the ledger contains all of the journal's events. Operators use this when the ledger
+    /// has pruned the history needed to verify that. Call this before [`Self::run`].
     pub fn assume_same_ledger(&self) {
         self.engine.follower().assume_ledger_continuity();
     }
 
-    /// Accepts the operator's assurance that a journal written by an earlier release has no gaps. Call this after the
-    /// desk has started.
+    /// Marks a journal from an earlier release as having no missing batches, at the operator's request. Call this after
+    /// the desk has started.
     pub async fn assume_journal_complete(&self) -> Result<(), DeskFault> {
         self.engine.journal().assume_history_complete().await.map_err(DeskFault::Journal)
     }
 
-    /// Fetches the last proofs and movements, for a few seconds at most: the ledger may have pruned them by the next start.
+    /// Stores the outstanding settlement proofs and account movements before shutdown, because the ledger may prune
+    /// them before the next start. Gives up after a few seconds.
     pub async fn store_final_proofs(&self) {
         if self.engine.not_ready_reason().is_none() {
             let last = futures::future::join(self.engine.proofs().archive_all(), self.engine.statements().record_all());
@@ -147,7 +148,7 @@ impl Desk {
         }
     }
 
-    /// Waits until the desk serves.
+    /// Waits until the desk has started and is ready to serve requests.
     pub async fn until_started(&self) {
         self.engine.until_started().await;
     }

@@ -7,8 +7,8 @@ use service::health::{HealthMonitor, ProcessHealth};
 
 use crate::desk::Desk;
 
-/// How long the desk may go without hearing from the ledger before it is not ready. This exceeds an election plus a
-/// failover. An idle desk polls every second.
+/// How long the desk may be out of contact with the ledger before it reports that it is not ready. This is longer than
+/// a leader election plus a failover. An idle desk polls the ledger every second.
 const LEDGER_CONTACT_TIMEOUT: Duration = Duration::from_secs(12);
 
 impl Desk {
@@ -31,7 +31,7 @@ impl Desk {
         })
     }
 
-    /// Returns an explanation if the journal has not followed the ledger for longer than a failover takes.
+    /// Returns an explanation if the desk has been out of contact with the ledger for longer than a failover takes.
     pub(crate) fn lost_contact_reason(&self) -> Option<String> {
         let silence = self.engine.follower().time_since_contact();
         (silence > LEDGER_CONTACT_TIMEOUT).then(|| {

@@ -1,7 +1,8 @@
-//! The desk's state that cannot be rebuilt: its parties' keys, its queued instructions and its tokens.
+//! Maintains an inventory of the desk's irreplaceable state (keys, queued instructions and tokens), so that a loss is
+//! detected at startup.
 //!
-//! The journal and the movements are not listed, because they can be read from the ledger again. Nor is the
-//! administrator's token, which is rotated by deleting it.
+//! The inventory omits the journal and the account movements, which can be read from the ledger again. It also omits
+//! the administrator's token, which is rotated by deleting its file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
@@ -18,7 +19,8 @@ use service::lost_state::{Inventory, LostState, refuse_unless_accepted};
 use crate::desk::{Desk, DeskOptions};
 use crate::tokens::TOKENS_FILE;
 
-/// Each file, its name for `--accept-lost`, and the consequence of its loss.
+/// The files that the desk cannot rebuild. Each entry has the file name, its name for `--accept-lost`, and the
+/// consequence of losing the file.
 const IRREPLACEABLE_FILES: [(&str, &str, &str); 2] = [
     (
         INSTRUCTIONS_FILE,
@@ -27,20 +29,21 @@ const IRREPLACEABLE_FILES: [(&str, &str, &str); 2] = [
     ),
     (TOKENS_FILE, "tokens", "Only the administrator's token is then valid"),
 ];
-/// The prefix of a key's inventory entry, `key PARTY NAME`.
+/// The prefix of the inventory line that records a signing key. The line has the form `key PARTY NAME`.
 const KEY_PREFIX: &str = "key ";
-/// The prefix of a party file's inventory entry, `party-file PARTY NAME`. The founding key cannot replace a lost party
-/// file.
+/// The prefix of the inventory line `party-file PARTY NAME`. A party file lists a party's current keys. It is tracked
+/// separately from the founding key, because that key cannot make up for a lost party file.
 const PARTY_FILE_PREFIX: &str = "party-file ";
 
 type Signers = BTreeMap<String, Arc<dyn Signer>>;
 
 impl Desk {
-    /// As [`Self::open`], but first checks that no irreplaceable state is missing. `accept_lost` is the value of `--accept-lost`.
+    /// Opens the desk after checking that none of its irreplaceable state (keys, queued instructions and tokens) is
+    /// missing. `accept_lost` is the value of `--accept-lost`.
     ///
     /// # Errors
-    /// Fails like [`Self::open`]. Also fails, before writing anything, if state is missing and `accept_lost` does not
-    /// cover it.
+    /// Returns the errors of [`Self::open`]. Also fails, before writing anything, if state is missing and `accept_lost`
+    /// does not cover it.
     pub fn open_unless_state_is_lost(
         client: Client,
         options: DeskOptions,
@@ -83,7 +86,8 @@ fn find_lost_state(
     party_files: &BTreeSet<String>,
 ) -> io::Result<Vec<LostState>> {
     let mut entries = inventory.entries()?;
-    // Releases without an inventory created the instructions file first, so a results file implies that it existed.
+    // If the results file exists, require the instructions file too. This detects a loss in directories from older
+    // releases, which wrote no inventory but always created the instructions file first.
     if directory.join(RESULTS_FILE).exists() {
         entries.insert(INSTRUCTIONS_FILE.to_owned());
     }
@@ -117,7 +121,8 @@ fn names_by_party<'a>(entries: &'a BTreeSet<String>, prefix: &str) -> BTreeMap<&
     entries.iter().filter_map(|entry| entry.strip_prefix(prefix)?.split_once(' ')).collect()
 }
 
-/// Whether any key of a party file still exists. A key in an HSM is not lost while the HSM is unreachable.
+/// Returns whether any key listed in a party file still exists. A key in an HSM is assumed to exist, even if the HSM is
+/// unreachable.
 fn has_key(service: &dyn KeyService, file: &PartyFile) -> bool {
     let is_absent = |source: &KeySource| matches!(source, KeySource::File(path) if is_missing(path));
     file.keys.iter().any(|source| !is_absent(source) || service.open_key(source, None).is_ok())
@@ -141,14 +146,16 @@ fn data_directory_fault(error: io::Error) -> DeskFault {
     DeskFault::Settings(format!("{error}. Check the permissions and the free space of --data-dir"))
 }
 
-/// Records state that a running desk has just made durable. After a failure, the next start records it.
+/// Adds a newly written key or file to the inventory of irreplaceable state. A failure is only logged, because the next
+/// startup adds the entry.
 pub(crate) fn record(inventory: &Inventory, entry: &str) {
     if let Err(error) = inventory.record(entry) {
         tracing::warn!(%error, entry, "the inventory cannot be updated");
     }
 }
 
-/// Adds each new key and party file to the inventory.
+/// A `KeyService` wrapper that records each new key and party file in the inventory, so that their loss is detected at
+/// startup.
 #[derive(Debug)]
 struct InventoryKeyService {
     service: Arc<dyn KeyService>,

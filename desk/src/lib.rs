@@ -6,7 +6,7 @@
 //! ```
 //! Invariant: every instruction and change is written to the access log before it takes effect.
 //!
-//! Deliberately absent: sockets and TLS. The binary serves [`Desk::router`].
+//! This crate deliberately does not handle sockets or TLS. The binary serves [`Desk::router`].
 
 mod problems;
 mod tokens;

@@ -1,4 +1,4 @@
-//! The desk's metrics. They are served without a token, so none names a party, an asset or an amount.
+//! The desk's metrics. They are served without authentication, so they never include a party, an asset or an amount.
 
 use std::fmt;
 use std::sync::Arc;

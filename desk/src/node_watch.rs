@@ -9,9 +9,10 @@ use client::Client;
 use seams::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
-/// A probe result older than this is refreshed in the background.
+/// The age at which the result of probing the nodes is refreshed in the background.
 const REFRESH_AFTER: Duration = Duration::from_secs(2);
-/// A screen waits for a new probe if the last result is older than this.
+/// The maximum age of a node probe result that the web UI shows. If the result is older, the request waits for a new
+/// probe.
 const PROBE_AGE_MAX: Duration = Duration::from_secs(10);
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -39,8 +40,8 @@ impl NodeWatch {
         self.state.lock().unresponsive.clone()
     }
 
-    /// Probes the nodes if the last result is stale. Only the first screen after an idle period waits, for at most a
-    /// second.
+    /// Probes the nodes in the background if the last result is stale. Only the first web UI request after an idle
+    /// period waits for the probe, for at most a second.
     pub(crate) async fn refresh(self: &Arc<Self>) {
         let age = {
             let mut state = self.state.lock();
@@ -67,8 +68,8 @@ impl NodeWatch {
 }
 
 impl WatchedNodes {
-    /// Records which node responded at each endpoint. A member that may have no configured endpoint is not reported as
-    /// unresponsive.
+    /// Records which node responded at each endpoint, and updates the list of unresponsive members. A member is not
+    /// listed if it may have gone unprobed because the desk has no endpoint for it.
     fn record_probe(&mut self, responders: &[Option<u64>], members: Option<BTreeSet<u64>>) {
         self.node_by_endpoint
             .extend(responders.iter().enumerate().filter_map(|(endpoint, node)| Some((endpoint, (*node)?))));
@@ -95,7 +96,8 @@ mod tests {
         };
         assert_eq!(unresponsive_after(&[&[Some(1), None, Some(3)]]), [2]);
         assert_eq!(unresponsive_after(&[&[Some(1), None, Some(3)], &[Some(1), Some(2), Some(3)]]), [0; 0]);
-        // Three cases: a spare endpoint, one endpoint for all nodes, and endpoints for only some nodes.
+        // Check that healthy nodes are not reported if the desk has a spare endpoint, one endpoint for all nodes, or
+        // endpoints for only some nodes.
         assert_eq!(unresponsive_after(&[&[None, Some(1), Some(2), Some(3)]]), [0; 0]);
         assert_eq!(unresponsive_after(&[&[Some(1)], &[Some(2)]]), [0; 0]);
         assert_eq!(unresponsive_after(&[&[Some(1), Some(2)], &[Some(1), None]]), [2]);

@@ -19,7 +19,7 @@ pub(crate) fn period_end(desk: &Desk, field: &str, text: &str) -> Result<LogTime
     parse_boundary(desk, field, text, 1)
 }
 
-/// Narrows a search to the period that `from` and `to` name.
+/// Restricts a settlement filter to the period between `from` and `to`, each of which is a date or a time.
 pub(crate) fn restrict_to_period(
     desk: &Desk,
     filter: SettlementFilter,

@@ -1,5 +1,5 @@
-//! Polls the signing policies of the followed parties. This reloads rotated keys, raises alerts, and stores a copy of each
-//! policy change for `seriatim admin reapply`.
+//! Polls the signing policies of the parties that the desk tracks. Each poll reloads rotated keys, raises alerts, and
+//! backs up new policy changes for `seriatim admin reapply`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
@@ -14,9 +14,10 @@ use service::health::HealthReport;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-/// A policy change is not a settlement, so the desk's event stream does not announce it.
+/// How often signing policies are polled. Polling is needed because the desk's event stream contains only settlements,
+/// not policy changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The file name suffix of a stored policy history whose changes the ledger has replaced with others.
+/// The suffix added to a signing policy backup file when the ledger's policy changes diverge from the backup.
 const SUPERSEDED: &str = "superseded";
 
 type CopyFault = Box<dyn Error + Send + Sync>;
@@ -29,7 +30,8 @@ pub(crate) enum PolicyAlert {
     CopyFailed,
 }
 
-/// The health condition of each alert. Health needs no token, so the messages name no party.
+/// The health condition name and message for each signing policy alert. The messages identify no party, because the
+/// health endpoint is unauthenticated.
 const CONDITIONS: [(PolicyAlert, &str, &str); 4] = [
     (
         PolicyAlert::RecoveryPending,
@@ -55,7 +57,8 @@ const CONDITIONS: [(PolicyAlert, &str, &str); 4] = [
 
 #[derive(Debug)]
 pub(crate) struct PolicyWatch {
-    /// The directory with one party file, without keys, for each party that has a signing policy.
+    /// The directory in which the desk backs up signing policy changes, with one file per party. The files contain no
+    /// signing keys.
     directory: PathBuf,
     alerts: watch::Sender<BTreeMap<(Party, PolicyAlert), String>>,
     /// The current errors that prevent keys in an HSM from signing.
@@ -74,7 +77,8 @@ impl PolicyWatch {
     pub(crate) async fn poll_forever(&self, engine: &Engine) -> ! {
         let mut copied = BTreeMap::new();
         loop {
-            // the follower reports an unreachable ledger
+            // Ignore a failure, because the task that follows the ledger already reports when the ledger is
+            // unreachable.
             let statuses = engine.names().refresh_keys().await.unwrap_or_default();
             let faults = engine.names().hsm_faults();
             for fault in faults.difference(&self.hsm_faults.send_replace(faults.clone())) {
@@ -85,7 +89,8 @@ impl PolicyWatch {
                 self.set_alert(status.party, PolicyAlert::Blocked, engine.names().blocked_reason(&status.party));
             }
             for status in &*statuses {
-                // until the desk has started, the nodes may belong to a ledger that it will refuse
+                // Store policy changes only after startup. Until then, the desk has not verified that the nodes belong
+                // to the right ledger.
                 let is_due = engine.has_started() && copied.get(&status.party) != Some(&status.revision());
                 if is_due && self.update_copy(engine, status).await {
                     copied.insert(status.party, status.revision());
@@ -96,8 +101,8 @@ impl PolicyWatch {
         }
     }
 
-    /// Stores a party's policy changes. Returns whether the stored changes now match the ledger's and no lost change
-    /// awaits review.
+    /// Backs up a party's signing policy changes and updates its alerts. Returns false if the backup failed, or if the
+    /// ledger has lost a backed-up change that an operator must still review.
     async fn update_copy(&self, engine: &Engine, status: &PolicyStatus) -> bool {
         let (party, directory, mut file) = (status.party, self.directory.clone(), PartyFile::new(status.party));
         file.ledger = Some(status.head.cluster);
@@ -126,7 +131,7 @@ impl PolicyWatch {
         self.alerts.send_modify(|alerts| {
             let before = alerts.remove(&(party, alert));
             let Some(text) = text else { return };
-            // the engine logs when it blocks a party
+            // Log only new or changed alerts. Skip the alert for unusable keys, which the engine already logs.
             if before.as_ref() != Some(&text) && alert != PolicyAlert::Blocked {
                 tracing::warn!(party = party.address(), "{text}");
             }
@@ -139,7 +144,8 @@ impl PolicyWatch {
         self.alerts.borrow().keys().map(|(_, kind)| u64::from(*kind == alert)).sum()
     }
 
-    /// The alerts of the selected parties with their remedies, the most urgent first.
+    /// Returns the signing policy alerts of the parties that match `is_selected`, most urgent first. Each message
+    /// includes the remedy.
     pub(crate) fn warnings(&self, is_selected: impl Fn(&Party) -> bool) -> Vec<String> {
         let alerts = self.alerts.borrow();
         let mut selected: Vec<_> = alerts.iter().filter(|((party, _), _)| is_selected(party)).collect();
@@ -170,8 +176,8 @@ fn recovery_warning(engine: &Engine, status: &PolicyStatus) -> Option<String> {
     ))
 }
 
-/// Stores the ledger's policy changes without discarding any stored change. Returns false if a stored change, even in a
-/// superseded file, is missing from the ledger.
+/// Writes a party's signing policy changes to `directory`, without discarding any previously stored change. Returns
+/// false if the ledger is missing a stored change, including a change in a file that was set aside earlier.
 fn store_copy(directory: &Path, file: &PartyFile) -> Result<bool, CopyFault> {
     let path = directory.join(format!("{}.party", file.party.address()));
     let stored = if path.try_exists()? { PartyFile::load(&path)? } else { PartyFile::new(file.party) };

@@ -1,4 +1,5 @@
-//! The sender of a request, as the engine sees it: the rights of its token, and the access log.
+//! Implements the engine's `Caller` for an authenticated request: enforces the token's rights and writes to the access
+//! log.
 
 use std::sync::Arc;
 
@@ -19,7 +20,8 @@ pub(crate) struct Principal {
     tokens: Arc<Tokens>,
     access_log: Arc<AccessLog>,
     counters: Arc<DeskCounters>,
-    /// The store for the caller's failed instructions. `None` for a file, whose results are recorded per line instead.
+    /// The store for the caller's failed instructions. `None` while executing a trade file, whose results are recorded
+    /// per line instead.
     results: Option<Arc<Results>>,
 }
 
@@ -35,7 +37,8 @@ impl Principal {
         }
     }
 
-    /// Returns a copy of this principal for executing a file, which does not record failed instructions individually.
+    /// Returns a copy of this principal for executing a trade file. The copy does not record failed instructions,
+    /// because a file's results are recorded per line.
     pub(crate) fn for_file(&self) -> Arc<Self> {
         Arc::new(Self { results: None, ..self.clone() })
     }
@@ -94,7 +97,8 @@ impl Caller for Principal {
 
     fn record_end(&self, index: usize, instruction: &Instruction, result: Result<TransactionId, &EngineError>) {
         self.counters.record_instruction(&result);
-        // A failed write is logged and does not change the instruction's outcome.
+        // Ignore a failed write to the access log. The failure is already reported, and must not change the
+        // instruction's outcome.
         drop(self.log(&AccessEntry::result(index, instruction, result.map_err(EngineError::code))));
         if let (Err(error), Some(results)) = (result, &self.results) {
             results.record_failure(&self.owner(), instruction, error);

@@ -24,8 +24,8 @@ pub(crate) fn http_failure(error: EngineError) -> HttpFailure {
     }
 }
 
-/// Converts a file-level fault to an HTTP error. Each ambiguity becomes a violation whose field is the option that
-/// resolves it.
+/// Converts a fault that affects a whole trade file to an HTTP error. Each ambiguity in the file is reported as a field
+/// violation on the option that would resolve it.
 #[must_use]
 pub fn file_failure(fault: FileFault) -> HttpFailure {
     let detail = fault.to_string();
@@ -58,14 +58,15 @@ pub struct LineReportView {
     /// A one-sentence summary of the line. Absent if the line could not be interpreted.
     #[serde(skip_serializing_if = "Option::is_none")]
     understood: Option<String>,
-    /// `understood` (in a dry run), `settled`, `open`, `not due` or `failed`. A successful withdrawal or rejection is
-    /// `settled`. A queued line may also be `awaiting approval`, `on hold`, `unmatched`, `lacking funds`, `settling`,
-    /// `cancelled` or `expired`.
+    /// The line's status: `understood` (in a dry run), `settled`, `open`, `not due` or `failed`. A successful
+    /// withdrawal or rejection is `settled`. A queued line may also be `awaiting approval`, `on hold`, `unmatched`,
+    /// `lacking funds`, `settling`, `cancelled` or `expired`.
     status: &'static str,
     /// The current state of the line's queued instruction.
     #[serde(skip_serializing_if = "Option::is_none")]
     instruction: Option<Box<QueuedView>>,
-    /// True if the line's hold, cancellation or other change binds only this desk.
+    /// True if the line's hold, cancellation or other change is enforced only by this desk, and not by other desks with
+    /// the same keys.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     local_only: bool,
@@ -85,14 +86,14 @@ pub struct LineReportView {
     sums: Option<Vec<FileSumView>>,
 }
 
-/// How the table's columns were interpreted. Present only in the first report.
+/// How the trade file's columns were interpreted. Present only in the report for the first line.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Columns)]
 struct ColumnsView {
     read: Vec<ReadColumn>,
     /// The headings of the columns that were not read.
     not_read: Vec<String>,
-    /// The saved mapping that was used.
+    /// The name of the saved column mapping that was used to read the file.
     #[serde(skip_serializing_if = "Option::is_none")]
     mapping: Option<String>,
     /// The name of the workbook sheet.
@@ -103,7 +104,7 @@ struct ColumnsView {
     sheets_not_read: Vec<String>,
 }
 
-/// A column that was read.
+/// A column that was read from the trade file, with its heading and meaning.
 #[derive(Debug, Serialize, ToSchema)]
 struct ReadColumn {
     heading: String,

@@ -8,10 +8,11 @@ use service::health::HealthReport;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-/// An attestation adds no batch, so the desk's event stream does not announce it.
+/// How often the provers' status is polled. Polling is needed because an attestation creates no batch, so it does not
+/// appear in the desk's event stream.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The ledger's provers, as a node last reported them.
+/// The status of each of the ledger's provers, including any alarm, as last reported by a node.
 #[derive(Debug, Default)]
 pub(crate) struct ProofAlarms(watch::Sender<Vec<ProverStatus>>);
 
@@ -26,8 +27,8 @@ impl ProofAlarms {
         }
     }
 
-    /// Updates the provers' statuses. Removing a prover's key does not resolve its alarm, which is retained until other
-    /// provers attest the batch.
+    /// Updates the provers' statuses. If a prover was removed while it had an alarm, the alarm is retained until other
+    /// provers attest the affected batch.
     fn update(&self, status: ProofStatus) {
         self.0.send_modify(|provers| {
             provers.retain(|prover| {
@@ -38,7 +39,8 @@ impl ProofAlarms {
         });
     }
 
-    /// Health needs no token, so the messages omit the prover's reason, which may quote transactions.
+    /// Adds a health warning if a prover disputes a batch or cannot decide a batch. The prover's reason is omitted,
+    /// because it may quote transactions and the health endpoint is unauthenticated.
     pub(crate) fn check_health(&self, report: &mut HealthReport) {
         const REMEDY: &str = "Settlement continues. Ask the ledger's operator to follow docs/runbooks/proof-alarms.md";
         let provers = self.0.borrow();

@@ -10,12 +10,14 @@ use crate::desk::Desk;
 use crate::metrics::DeskMetrics;
 
 impl Desk {
-    /// All routes. Only health, metrics, the OpenAPI document with its page, and the catalogue of errors need no token.
+    /// Builds the router for all of the desk's routes. Every route requires a token, except health, metrics, the API
+    /// documentation and the error catalogue.
     pub fn router(self: &Arc<Self>) -> Router {
         self.router_with_health(self.health_monitor(ProcessHealth::default()))
     }
 
-    /// As [`Self::router`], for a process that also monitors its certificate and its disk.
+    /// Builds the desk's router with the given health monitor, which lets the process also report on its TLS
+    /// certificate and disk.
     pub fn router_with_health(self: &Arc<Self>, health: HealthMonitor) -> Router {
         let routes = crate::http::router(self).merge(crate::web_ui::router(self)).with_state(Arc::clone(self));
         let desk = Arc::clone(self);

@@ -23,7 +23,7 @@ const SESSIONS_PER_TOKEN_MAX: usize = 256;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct StoredSession {
-    /// The hash of the secret of the token that signed in.
+    /// The hash of the access token secret with which the user signed in.
     token: String,
     /// The session's expiry, in milliseconds since the Unix epoch.
     until: u64,
@@ -48,7 +48,7 @@ impl Sessions {
             SessionTable::new()
         });
         let sessions = Self { file: Mutex::new(file), table: watch::Sender::new(table), tokens: Arc::clone(tokens) };
-        // `end` has already logged any failure.
+        // Remove the sessions that have expired or whose token was revoked. Ignore a failure, which is already logged.
         drop(sessions.end(&[], now));
         sessions
     }
@@ -77,7 +77,8 @@ impl Sessions {
         Ok(session_secret)
     }
 
-    /// Ends the given sessions, and those of revoked tokens because a token could be added again. Blocks on disk I/O.
+    /// Ends the given sessions. Also removes the sessions of revoked tokens, so that adding a token again does not
+    /// revive them. Blocks on disk I/O.
     pub(crate) fn end(&self, session_secrets: &[String], now: LogTime) -> Result<(), Problem> {
         self.update_table(session_secrets, now, |_| {})
     }
@@ -104,7 +105,8 @@ impl Sessions {
         // Update the in-memory table first, so that a session ends in this process even if the write fails.
         self.table.send_replace(table);
         seams::files::replace_with_mode(&file, &text, 0o600).map_err(|fault| {
-            // Deleting the file works even on a full disk, and prevents ended sessions from returning after a restart.
+            // Delete the outdated session file, so that ended sessions are not restored after a restart. Deleting works
+            // even on a full disk.
             drop(fs::remove_file(&*file));
             disk_failed("session file", fault)
         })

@@ -1,4 +1,4 @@
-//! Formats statements for callers, with names and decimals, as JSON or as a downloadable file.
+//! Formats account statements as JSON or as downloadable files, using party names and each asset's decimals.
 
 mod pages;
 
@@ -26,7 +26,8 @@ use utoipa::ToSchema;
 use crate::desk::Desk;
 pub(crate) use pages::PageToken;
 
-/// The statement format. `semt.002` contains the closing balances, and `semt.017` the movements.
+/// The output format of an account statement. The ISO 20022 format `semt.002` contains the closing balances, and
+/// `semt.017` the movements.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum StatementFormat {
@@ -65,15 +66,17 @@ pub(crate) struct StatementView {
     /// Whether the ledger's time has passed `to`, so that no later batch can add a movement.
     is_final: bool,
     head: StatementHeadView,
-    /// One entry for each asset that was held or has moved.
+    /// The opening and closing balances of each asset that the party held or moved during the period.
     balances: Vec<StatementBalanceView>,
     /// The movements, in log order.
     movements: Vec<MovementView>,
-    /// Periods for which the desk knows only the net movement. Absent if there are none.
+    /// The periods that the ledger pruned before the desk read them, so that only their net movement is known. Absent
+    /// if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     gaps: Vec<MovementGapView>,
-    /// With `limit`, the `from` value for the next part, or null in the last part.
+    /// The `from` value that requests the next part of a statement that was cut short by `limit`, or null in the last
+    /// part.
     next: Option<String>,
 }
 
@@ -134,7 +137,8 @@ struct MovementView {
     counterparty: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     counterparty_reference: Option<String>,
-    /// Absent for a gap.
+    /// The id of the movement's transaction. Absent if the movement is the net change over batches that were pruned
+    /// before the desk read them.
     #[serde(skip_serializing_if = "Option::is_none")]
     transaction: Option<String>,
     batch: u64,
@@ -144,13 +148,13 @@ struct MovementView {
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = MovementGap)]
 struct MovementGapView {
-    /// The first batch of the gap.
+    /// The first of the pruned batches whose movements are missing.
     from_batch: u64,
-    /// The first batch after the gap.
+    /// The exclusive end of the range of pruned batches.
     until_batch: u64,
-    /// The earliest possible time of a movement in the gap.
+    /// The earliest possible time of a movement in the pruned batches.
     since: String,
-    /// The latest possible time of a movement in the gap.
+    /// The latest possible time of a movement in the pruned batches.
     until: String,
 }
 
@@ -164,7 +168,7 @@ pub(crate) struct StatementReport {
     asset_formats: BTreeMap<AssetType, (u8, String)>,
     book: Arc<AddressBook>,
     zone: DeskTimeZone,
-    /// The transactions that have netted movements.
+    /// The log positions of the transactions that contain netted movements.
     netted: BTreeSet<ledger::Sequence>,
     limit: Option<usize>,
 }
@@ -234,7 +238,8 @@ impl StatementReport {
         self.netted.contains(&posting.sequence)
     }
 
-    /// Returns notes for the reader about gaps, netting and any remaining parts of the statement.
+    /// Returns the explanatory notes to print on the statement. They mention pruned batches, netted movements, and
+    /// where the next part begins if the statement is partial.
     pub(crate) fn remarks(&self) -> Vec<String> {
         let Statement { from, to, gaps, has_more, .. } = &self.statement;
         let gap_remark = |MovementGap { from: first, until, .. }: &MovementGap| {
@@ -258,12 +263,13 @@ impl StatementReport {
         with_decimals(&units, self.asset_formats[asset].0)
     }
 
-    /// The opening and the closing balance.
+    /// Returns the statement's opening and closing balances of `asset`, in that order.
     pub(crate) fn opening_and_closing(&self, asset: &AssetType) -> [AssetBalance; 2] {
         [&self.statement.opening, &self.statement.closing].map(|held| held.get(asset).copied().unwrap_or_default())
     }
 
-    /// The movements of each asset, each with its posting and the total after it.
+    /// Groups the statement's movements by asset. Each entry has the posting, the movement and the running balance
+    /// after the movement.
     pub(crate) fn movements_by_asset(&self) -> BTreeMap<AssetType, Vec<(&Posting, &Movement, MinorUnits)>> {
         let mut lines = BTreeMap::<_, Vec<_>>::new();
         for (posting, movement) in self.statement.movements() {
@@ -412,7 +418,7 @@ const fn last_millisecond_before(end: LogTime) -> LogTime {
     LogTime::from_unix_millis(end.unix_millis().saturating_sub(1))
 }
 
-/// A download, under a name that is safe in a header and in a shell.
+/// Builds a file download response. The file name is sanitised so that it is safe in an HTTP header and in a shell.
 pub(crate) fn attachment(media_type: &str, stem: &str, extension: &str, content: impl IntoResponse) -> Response {
     let stem = stem.replace(|character: char| !character.is_ascii_alphanumeric(), "-");
     let disposition = format!("attachment; filename=\"{stem}.{extension}\"");

@@ -19,11 +19,11 @@ use service::lost_state::Inventory;
 use tokio::sync::watch;
 use utoipa::ToSchema;
 
-/// The name of the token in the administrator's file.
+/// The name of the built-in administrator's token, whose secret is stored in its own file.
 const ADMIN_TOKEN_NAME: &str = "admin";
-/// Longest name of a token, in bytes.
+/// The maximum length of a token name, in bytes.
 const NAME_BYTES_MAX: usize = 63;
-/// Shortest secret that a caller may choose, in characters.
+/// The minimum length of a token secret that a caller supplies, in characters.
 const SECRET_CHARACTERS_MIN: usize = 32;
 
 /// A permission granted to a token. No right implies another.
@@ -163,7 +163,7 @@ impl Tokens {
         all
     }
 
-    /// Adds a token. Blocks on the disk.
+    /// Adds a token and saves the token file. Blocks on disk I/O.
     pub(crate) fn add(&self, token: AccessToken, secret: &str) -> Result<(), HttpFailure> {
         valid_secret(secret).map_err(|reason| Problem::bad_request("secret", reason))?;
         self.update_table(|table| {
@@ -181,7 +181,7 @@ impl Tokens {
         })
     }
 
-    /// Revokes a token. Blocks on the disk.
+    /// Revokes a token and saves the token file. Blocks on disk I/O.
     pub(crate) fn revoke(&self, name: &str) -> Result<(), HttpFailure> {
         if name == ADMIN_TOKEN_NAME {
             return Err(

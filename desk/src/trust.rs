@@ -1,6 +1,7 @@
-//! Checks the ledger that the desk follows against a trust file, and stops the desk if it is not the trusted one.
+//! Checks the desk's ledger against a trust file, and stops the desk if the ledger does not match.
 //!
-//! Deliberately absent: proofs of single events. The journal's head is checked, and a settlement's page checks its receipts.
+//! This module verifies the journal's latest head, but deliberately not individual events. The web UI's settlement
+//! screen verifies that settlement's receipts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,10 +13,11 @@ use ledger::Head;
 use seams::sync::Mutex;
 use tokio::time::sleep;
 
-/// The interval between trust checks. It is shorter than any history retention period, so the proof that a check needs
-/// is never pruned.
+/// How often the desk checks the ledger against the trust file. This is shorter than any history retention period, so
+/// the proof that a check needs is never pruned.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
-/// How many checks in a row may fail while the journal grows. An election or the restart of a node costs one or two.
+/// The maximum number of consecutive trust checks that may fail while the ledger is advancing, before the desk stops. A
+/// leader election or a node restart causes one or two failures.
 const FAILURES_MAX: u32 = 10;
 
 /// Holds the desk's trust file and periodically checks the ledger against it.
@@ -31,12 +33,12 @@ impl TrustWatch {
         Self { current_file: Mutex::new(Arc::new(file)), warnings: Mutex::default() }
     }
 
-    /// The file as of the last check.
+    /// Returns the trust file, as updated by the most recent check of the ledger.
     pub(crate) fn file(&self) -> Arc<TrustFile> {
         Arc::clone(&self.current_file.lock())
     }
 
-    /// Waits until a first check has succeeded.
+    /// Waits until the ledger has been verified against the trust file for the first time.
     pub(crate) async fn until_trusted(&self, engine: &Engine) -> Result<(), DeskFault> {
         while !self.check(engine, None).await? {
             sleep(CHECK_INTERVAL).await;
@@ -54,8 +56,8 @@ impl TrustWatch {
             match self.check(engine, journal_head).await {
                 Err(fault) => return fault,
                 Ok(true) => failures = 0,
-                // Count a failure only if the journal advanced. During an outage the desk reports nothing new, so it
-                // can wait indefinitely.
+                // Count a failed check only if the journal has received new batches. During an outage the desk serves
+                // no new unverified data, so it does not need to stop.
                 Ok(false) => failures += u32::from(journal_head != previous),
             }
             previous = journal_head;
@@ -68,7 +70,8 @@ impl TrustWatch {
         }
     }
 
-    /// Whether the ledger, and the head up to which the journal has followed it, were found to be trusted.
+    /// Verifies the ledger and the journal's latest head against the trust file. Returns false if verification is
+    /// temporarily impossible, and fails if the ledger cannot be trusted.
     async fn check(&self, engine: &Engine, journal_head: Option<Head>) -> Result<bool, DeskFault> {
         let mut file = TrustFile::clone(&self.file());
         let mut acceptance = Acceptance::default();
@@ -122,7 +125,8 @@ impl TrustWatch {
     }
 }
 
-/// Returns whether the trusted log contains the journal's head, or `None` if that cannot be determined.
+/// Returns whether the journal's latest head is part of the ledger history verified by the trust file, or `None` if
+/// that cannot be determined.
 async fn contains_journal_head(
     trust: &Trust,
     engine: &Engine,

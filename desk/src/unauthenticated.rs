@@ -1,5 +1,5 @@
-//! Limits how much unauthenticated requests write to the access log. Such requests have no effect, and anyone can send
-//! them.
+//! Rate-limits the access log entries for unauthenticated requests, because anyone can send these requests and they
+//! have no effect.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -7,14 +7,15 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-/// How often the summary is logged and the limit on individual log lines is reset.
+/// How often the access log receives a summary of unauthenticated requests. The limit on logging them individually is
+/// reset at the same time.
 pub(crate) const SUMMARY_INTERVAL: Duration = Duration::from_secs(60);
 /// The maximum number of unauthenticated requests logged individually per interval.
 const LINES_MAX: u32 = 60;
 /// The maximum number of client addresses listed in a summary.
 const ADDRESSES_MAX: usize = 32;
 
-/// The requests without a valid token since the last summary.
+/// Counts the requests without a valid token since the access log last summarised them.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct UnauthenticatedRequests {
     #[serde(skip)]
@@ -26,7 +27,8 @@ pub(crate) struct UnauthenticatedRequests {
 }
 
 impl UnauthenticatedRequests {
-    /// Returns whether to log a request individually. Otherwise, counts the request for the summary.
+    /// Returns whether an unauthenticated request may be logged individually under the rate limit. If not, counts the
+    /// request for the next summary instead.
     pub(crate) fn admit(&mut self, address: Option<IpAddr>) -> bool {
         if self.lines < LINES_MAX {
             self.lines += 1;

@@ -26,7 +26,8 @@ use crate::tokens::AccessToken;
 /// The maximum number of uploads retained on disk with their response files. A further upload evicts the oldest idle
 /// upload.
 pub(crate) const UPLOADS_MAX: usize = 8;
-/// The maximum number of failed lines, and separately of other lines, retained for display.
+/// The maximum number of line results that are retained for display. The limit applies separately to failed lines and
+/// to all other lines.
 pub(crate) const SHOWN_LINES_MAX: usize = 100;
 pub(crate) const NAME_CHARACTERS_MAX: usize = 120;
 
@@ -37,8 +38,8 @@ pub(crate) struct Uploads(Mutex<VecDeque<Arc<Upload>>>);
 pub(crate) struct Upload {
     pub(crate) id: u64,
     pub(crate) name: String,
-    /// The token that uploaded the file. Its rights are compared too, so that a later token with the same name cannot
-    /// see the upload.
+    /// The access token that uploaded the file. Ownership checks compare the whole token, including its rights, so that
+    /// a later token cannot see the upload just by having the same name.
     owner: Arc<AccessToken>,
     file: SpooledFile,
     latest_run: Mutex<UploadRun>,
@@ -48,7 +49,8 @@ pub(crate) struct Upload {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct UploadRun {
     pub(crate) options: FileOptions,
-    /// The mapping name under which to save the chosen options, once they resolve every ambiguity.
+    /// The name under which to save the chosen file options for reuse, if the user asked for that. They are saved only
+    /// once they resolve every ambiguity in the file.
     pub(crate) save_as: Option<String>,
     /// How the file's columns were interpreted. `None` for ISO 20022, and until the header is found.
     pub(crate) reading: Option<ReadingReport>,
@@ -62,13 +64,14 @@ pub(crate) struct UploadRun {
     pub(crate) failed_lines: Vec<LineResult>,
     /// Whether the file's new instructions need approval.
     pub(crate) needs_approval: bool,
-    /// The id of the file whose approval these lines await: this file, or the file that first submitted them.
+    /// The id of the file that must be approved before these lines can settle: either this file, or an earlier file
+    /// that first submitted the same lines.
     pub(crate) approval_file: Option<u64>,
     /// The totals that the file would move, as calculated by a dry run.
     pub(crate) sums: Vec<FileSumView>,
     pub(crate) outcome: Option<RunOutcome>,
-    /// Whether the requested settlement was replaced by another dry run, because the date or the address book had
-    /// changed.
+    /// Whether this is a dry run that was started instead of the requested settlement, because the date or the address
+    /// book changed after the previous dry run.
     pub(crate) is_recheck: bool,
     date_and_address_book: Option<(CalendarDay, Arc<AddressBook>)>,
     stop: CancellationToken,
@@ -113,13 +116,14 @@ impl Upload {
         self.lock().clone()
     }
 
-    /// Stops starting new lines. In-flight lines continue.
+    /// Stops processing the uploaded file. Lines that are already in flight still complete.
     pub(crate) fn stop(&self) {
         self.lock().stop.cancel();
     }
 
-    /// Starts a run, unless one is in progress. Settlement requires a completed dry run, and uses its options. If the
-    /// date, names or mapping have changed since, the file must be checked again instead.
+    /// Starts a dry run or the settlement of the uploaded file, unless a run is in progress. Settlement requires a
+    /// completed dry run, and uses its options. If the date, the address book or the column mapping has changed since,
+    /// the dry run must be repeated instead.
     pub(crate) fn begin(
         self: &Arc<Self>,
         desk: &Arc<Desk>,

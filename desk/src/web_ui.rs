@@ -1,8 +1,9 @@
 //! The server-rendered web UI. It offers only the operations of the `http` API, and uses the same tokens and access
 //! log.
 //!
-//! Each screen is one function from the desk's state to markup. A browser that asks for the same address as an event stream gets the
-//! markup again whenever it has changed, and a small script swaps the parts that are marked `data-live`.
+//! Each screen is a function that renders the desk's state as HTML. For automatic updates, the browser requests the
+//! same URL as an event stream and receives the HTML again whenever it changes. A small script then replaces the
+//! elements marked `data-live`.
 //!
 //! Invariants:
 //! 1. User input is rendered as text: all markup is built with `maud`, which escapes it.

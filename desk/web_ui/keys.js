@@ -1,12 +1,12 @@
 // Keys that stay in this browser. IndexedDB holds them as WebCrypto keys that can sign, and that no script can read.
 
-// what PKCS #8 puts before the seed of an Ed25519 key (RFC 8410)
+// The PKCS #8 prefix of the seed of an Ed25519 key (RFC 8410)
 const PKCS8_PREFIX = "302e020100300506032b657004220420";
 
 const toHex = (bytes) => [...new Uint8Array(bytes)].map((byte) => byte.toString(16).padStart(2, "0")).join("");
 const fromHex = (text) => Uint8Array.from(text.match(/../g), (pair) => parseInt(pair, 16));
 
-// Returns when what `use` has asked of the store is durable.
+// Runs `use` on the key store, and returns once its changes are durable.
 async function stored(mode, use) {
   const database = await new Promise((done, fail) => {
     const opening = indexedDB.open("seriatim");
@@ -22,7 +22,7 @@ async function stored(mode, use) {
   });
 }
 
-// Keeps the key of a key file, or a new one whose file it saves. Returns the public key.
+// Stores the key from a key file, or generates a key and downloads its file. Returns the public key.
 export async function keep(name, file) {
   if (!isSecureContext) throw new Error("Storing keys in the browser requires HTTPS or localhost.");
   const seed = file ? (await file.slice(0, 1024).text()).trim() : toHex(crypto.getRandomValues(new Uint8Array(32)));

@@ -1,4 +1,4 @@
-// What the page does beyond HTML: live updates, uploads, and keys that stay in the browser. The desk renders everything.
+// The web UI's scripts: live updates, uploads, and keys that stay in the browser. The desk renders everything.
 import { holds, keep, sign } from "./keys.js";
 
 const one = (selector, within = document) => within.querySelector(selector);
@@ -14,7 +14,7 @@ function signInByLink() {
   one("#sign-in").submit();
 }
 
-// Swaps the parts that the desk has changed. One in which text is selected waits until it is no longer.
+// Replaces the fragments that the desk has changed. A fragment with selected text is replaced once the selection ends.
 function follow() {
   if (!one("main[data-updates]")) return;
   const shown = new Map(all("[data-live]").map((part) => [part.id, part.outerHTML]));
@@ -60,7 +60,7 @@ function follow() {
   open();
 }
 
-// Keeps the focus, what is unfolded, and how far it is scrolled.
+// Preserves the focus, expanded sections and scroll positions.
 function replace(old, part) {
   const focused = old.contains(document.activeElement) ? document.activeElement : null;
   const scrolled = all(".scrolls", old).map((box) => box.scrollLeft);
@@ -107,7 +107,7 @@ beforeSending("#signing", async (form) => {
   form.submit();
 });
 
-// The file goes as it is, so that the desk need not hold it in memory.
+// Uploads the file as the raw request body, so that the desk need not hold it in memory.
 beforeSending("#upload", (form) => new Promise((_never, fail) => {
   const file = one("#file").files[0];
   if (!file) throw new Error("Choose a file first.");

@@ -108,7 +108,8 @@ pub struct DeskBackup {
     pub missing_keys: Vec<PathBuf>,
     /// The admin and recovery key files, which the backup omits because a desk does not need them.
     pub omitted_keys: BTreeSet<PathBuf>,
-    /// The desk's party files, each with the newest policy that the desk has seen.
+    /// The desk's party files, which list each party's keys. Each file is paired with the party's latest known signing
+    /// policy.
     #[serde(skip)]
     parties: Vec<(PartyFile, Policy)>,
     /// The total number of files in the backup.
@@ -218,7 +219,8 @@ impl DeskBackup {
             {
                 continue;
             }
-            // The desk does not use this file if an external location overrides it.
+            // If an external location overrides this file, the desk does not use it, so copy it with the suffix
+            // `.unused`.
             let is_replaced = external_paths.iter().any(|(external_name, _)| *external_name == text);
             let copy = if is_replaced { destination.join(format!("{text}.unused")) } else { destination.join(&name) };
             self.copy(&data_dir.join(&name), &copy)?;
@@ -230,8 +232,9 @@ impl DeskBackup {
         sync(destination)
     }
 
-    /// Makes each party file of the backup self-contained. It may name key files outside the key directory, and a rotation may
-    /// have replaced it while the directory was copied.
+    /// Copies each party file with the key files that it lists, so that the backup is self-contained. Copying the key
+    /// directory is not enough: a key file may be elsewhere, or a key rotation may have replaced the party file during
+    /// the copy.
     fn copy_policy_keys(&mut self, from: &Path, destination: &Path) -> Result<(), DeskFault> {
         let unusable = |fault| DeskFault::Settings(format!("{fault}. No backup was created"));
         for (name, original) in KeyDirectory(from.to_owned()).party_paths()? {
@@ -247,12 +250,14 @@ impl DeskBackup {
                 };
 
                 let local_name = path.file_name().filter(|key| is_same_file(path, &from.join(key)));
-                // a founding key in the key directory is always copied, because it names its party
+                // Leave admin and recovery keys out of the backup. A founding key in the key directory is still copied,
+                // because the desk takes the party's name from that file name.
                 if self.is_administrative(path) && (local_name.is_none() || is_policy_key(path)) {
                     self.omitted_keys.insert(path.clone());
                     continue;
                 }
-                // Avoid the extension `.key`, with which the desk could load the file as another party.
+                // Do not give the copy the extension `.key`, because the desk could then load it as the key of another
+                // party.
                 let copy = destination.join(
                     local_name
                         .map_or_else(|| name.with_extension(format!("key-{}-{index}", self.batch)), PathBuf::from),
@@ -270,7 +275,7 @@ impl DeskBackup {
         Ok(())
     }
 
-    /// Whether the file holds an admin or recovery key with which none of the desk's parties spends or reads.
+    /// Whether `path` contains an admin or recovery key that none of the desk's parties needs for spending or reading.
     fn is_administrative(&self, path: &Path) -> bool {
         let source = KeySource::File(path.to_owned());
         let recorded = || self.parties.iter().find_map(|(file, _)| file.public_key_of(&source));
@@ -302,7 +307,7 @@ impl DeskBackup {
             self.omitted_keys.insert(from.to_owned());
             return Ok(());
         }
-        // sockets and pipes have no content
+        // Skip sockets and pipes, which have no content to copy.
         let mut source = match metadata.is_file().then(|| File::open(from)) {
             None => return Ok(()),
             Some(Err(fault)) if was_deleted(&fault) => return Ok(()),
@@ -370,8 +375,8 @@ fn snapshot_journal(from: &Path, to: &Path) -> rusqlite::Result<Option<u64>> {
     match format_version(&copy)? {
         0 => return Ok(None),
         1 => {}
-        // Mark the copied outbox as stale, because the running desk may later tell a caller that one of its
-        // transactions had no effect.
+        // Mark the copied outbox as stale. The running desk may later report that a transaction in this outbox had no
+        // effect, so a restored desk must not resend it.
         _ => drop(copy.execute("UPDATE origin SET is_outbox_own = 0", [])?),
     }
     let head: Option<Vec<u8>> = copy.query_row("SELECT head FROM followed", [], |row| row.get(0))?;

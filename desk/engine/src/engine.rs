@@ -53,7 +53,7 @@ pub struct EngineOptions {
     pub keys: Arc<dyn KeyService>,
     /// The file of the address book.
     pub address_book: PathBuf,
-    /// The contention strategies.
+    /// The strategies that the desk uses to avoid contention between a party's concurrent transactions.
     pub strategies: StrategyChoice,
     /// Whether to move the existing journal aside and rebuild it from the ledger.
     pub new_journal: bool,
@@ -228,7 +228,8 @@ impl Engine {
         fault
     }
 
-    /// Stops serving responses from the journal, because its contents may have been rolled back.
+    /// Stops serving queries from the journal, because the ledger may have rolled back events that the journal
+    /// contains.
     pub fn mark_journal_unverified(&self) {
         self.journal.set_verified(false);
     }
@@ -238,7 +239,7 @@ impl Engine {
         drop(self.started.subscribe().wait_for(|started| *started).await);
     }
 
-    /// Whether [`Self::until_started`] would return at once.
+    /// Whether the engine has caught up with the ledger at least once since startup.
     pub fn has_started(&self) -> bool {
         *self.started.borrow()
     }
@@ -255,12 +256,12 @@ impl Engine {
         self.stopping.cancel();
     }
 
-    /// Waits for [`Self::stop`].
+    /// Waits until [`Self::stop`] is called.
     pub fn until_stopped(&self) -> impl Future<Output = ()> + Send + use<> {
         self.stopping.clone().cancelled_owned()
     }
 
-    /// The client of the ledger, with its clock and randomness.
+    /// Returns the ledger client, which also provides the engine's clock and source of randomness.
     pub fn client(&self) -> &Client {
         &self.client
     }
@@ -295,7 +296,7 @@ impl Engine {
         &self.presenter
     }
 
-    /// Rates and latencies of the last two minutes.
+    /// Returns the throughput and latency statistics of the last two minutes.
     pub fn recent_activity(&self) -> &RecentActivity {
         &self.recent_activity
     }
@@ -310,7 +311,7 @@ impl Engine {
         &self.lookup
     }
 
-    /// Returns the sender for transactions that need no contention strategy.
+    /// Returns the component that submits transactions directly, without a strategy for avoiding contention on outputs.
     pub fn direct_sender(&self) -> &DirectSender {
         &self.direct_sender
     }

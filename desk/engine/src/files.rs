@@ -4,8 +4,8 @@
 //! bytes ─► spool ─► review ─► lines ─► plan (names, amounts) ─► repeats ─► instructions, concurrently ─► reports ─► response
 //! ```
 //! Invariants:
-//! 1. Nothing is carried out before the whole file has arrived and was reviewed.
-//! 2. Whatever changes the ledger is an instruction, so the caller's rights apply, and it is recorded.
+//! 1. No line is executed until the whole file has been received and checked.
+//! 2. Every ledger change is made through an instruction, so it is subject to the caller's permissions and is recorded.
 //! 3. Each line gets one report, in the order of the file, and a bounded number of lines is in memory.
 //!
 //! The engine deliberately does not deduplicate files, and [`crate::Results`] stores them only for users to view. A
@@ -72,7 +72,7 @@ pub struct FileOptions {
     pub should_queue: bool,
     /// The id by which queued instructions refer to this file.
     pub id: Option<u64>,
-    /// Whether the last report of a dry run includes the totals and available funds by party and asset.
+    /// Whether a dry run adds the file's totals and the available funds, by party and asset, to the last line's report.
     pub with_sums: bool,
     /// The default party for lines that name only a counterparty. Optional if the caller can act for only one party.
     pub party: Option<String>,
@@ -80,7 +80,8 @@ pub struct FileOptions {
     pub decimal_mark: Option<DecimalMark>,
     /// The order of day and month in dates, or `None` to detect it from the file.
     pub date_order: Option<DateOrder>,
-    /// The caller's other choices for how to read the file. They take precedence over a saved mapping.
+    /// Explicit settings for reading the file, such as column meanings. They take precedence over a saved column
+    /// mapping.
     pub mapping_overrides: FileMapping,
     /// The name of a saved mapping, or `none`. By default, the mapping that was saved for the file's header is used.
     pub mapping: Option<String>,
@@ -90,7 +91,7 @@ impl FileOptions {
     /// Sets the option named `option` from its text value.
     ///
     /// # Errors
-    /// If the option does not take this value.
+    /// Fails if `value` is not valid for the option.
     pub fn set_option(&mut self, option: &str, value: &str) -> Result<(), Problem> {
         match option {
             "keep" => {
@@ -133,7 +134,7 @@ impl ReviewedFile {
         self.review.reading()
     }
 
-    /// Returns a mapping that reads other files with the same header in the same way.
+    /// Returns this file's column mapping under the given name, for reuse with other files that have the same header.
     ///
     /// # Errors
     /// Fails unless the file is CSV or a workbook.
@@ -146,7 +147,7 @@ impl ReviewedFile {
     }
 }
 
-/// Why none of a file's lines was carried out.
+/// An error that prevents a whole trade file from being executed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum FileFault {
     /// The file cannot be read, or a node or the disk has failed.
@@ -157,7 +158,7 @@ pub enum FileFault {
     Questions(Box<FileQuestions>),
 }
 
-/// A file that is being carried out.
+/// A running execution of a trade file, with its stream of line reports.
 pub struct FileRun {
     /// The number of lines, which is also the number of reports.
     pub line_count: u64,
@@ -171,7 +172,7 @@ pub struct FileRun {
     pub(crate) plan: ExecutionPlan,
 }
 
-/// How a file is carried out.
+/// The mode in which a trade file is executed (dry run, queued or immediate), and the batch at which execution began.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ExecutionPlan {
     pub(crate) is_dry_run: bool,
@@ -308,9 +309,11 @@ impl Files {
             owners,
             execution_options: ExecutionOptions { dry_run, with_sums, should_queue, id },
         } = reviewed;
-        // Catch up first, because another desk or the counterparty may just have submitted its side of a trade.
+        // Wait for the journal to catch up with the ledger, because another desk or the counterparty may just have
+        // submitted its side of a trade.
         self.follower.until_current().await?;
-        // a line may name any party of the caller
+        // Collect the warnings about pruned history for every party that the caller may act for, because a line may use
+        // any of those parties.
         let parties: Vec<_> =
             self.names.own_parties().into_iter().filter(|it| caller.may_act_for(it).is_ok()).collect();
         let unused_reference_warnings = self.warnings.for_unused_reference(parties).await;
@@ -356,8 +359,8 @@ impl Files {
         summed.boxed()
     }
 
-    /// Returns the names of the parties that may own the file: the `stated` party, or else every party for which the
-    /// caller can act.
+    /// Returns the names of the parties on whose behalf the file may have been sent: the `stated` party, or else every
+    /// party for which the caller can act.
     fn owners(&self, caller: &dyn Caller, stated: Option<&str>) -> Result<Vec<String>, Problem> {
         let mut parties = match stated {
             Some(text) => vec![self.names.party("party", text)?],

@@ -11,7 +11,8 @@
 //! 3. An instruction is held, amended, cancelled or expired only while none of its transactions or offers can settle.
 //! 4. All attempts of an instruction consume the same reference, or propose the same terms, so the ledger lets at most
 //!    one of them settle.
-//! 5. An instruction is submitted only when the ledger has all changes to its controls, and no desk has stopped it.
+//! 5. An instruction is submitted only when all changes to its holds, approval and terms are recorded on the ledger,
+//!    and no desk has blocked it from settling.
 
 mod dependencies;
 mod hold;

@@ -8,23 +8,25 @@
 //!   └───────────────── results, lists, events ◄─ journal ◄─ follower ◄─ the ledger's events ◄──┘
 //! ```
 //! Invariants:
-//! 1. A party's reference settles at most once. The ledger enforces that while it retains the reference, and the
-//!    journal afterwards. Where neither can, every affected response has a warning.
+//! 1. A party's reference settles at most once. The ledger enforces this until it prunes the reference, and the journal
+//!    enforces it afterwards. If neither has the necessary history, every affected response includes a warning.
 //! 2. The journal holds only what the ledger has reported, so desks with the same keys show the same events at the same
 //!    positions.
 //! 3. A transaction leaves the outbox only when the journal has it on disk, or when it can no longer commit.
 //! 4. No instruction is executed before its [`Caller`] has recorded it.
-//! 5. The journal serves queries only while the ledger is verified to extend it, and it records its own gaps.
-//! 6. No desk submits a reference whose hold, cancellation or missing approval any desk with the same keys has
-//!    acknowledged as shared.
+//! 5. The journal serves queries only while the ledger is verified to contain the journal's history. The journal
+//!    records any ranges of history that it is missing.
+//! 6. Once a desk confirms that a reference's hold, cancellation or missing approval is recorded on the ledger, no desk
+//!    with the same keys submits that reference.
 //!
-//! The outside world enters through seams, so that the same code runs in a simulator: the network, calendar time and randomness
-//! through the [`client::Client`], keys through a [`KeyService`], files and blocking work through a [`DeskDisk`], tasks through
-//! [`seams::tasks::spawn`], and timers through `tokio::time`.
+//! All external dependencies are injected, so that the same code runs in a simulator: the network, calendar time and
+//! randomness through the [`client::Client`], keys through a [`KeyService`], files and blocking work through a
+//! [`DeskDisk`], tasks through [`seams::tasks::spawn`], and timers through `tokio::time`.
 //!
 //! This crate deliberately knows nothing about HTTP, tokens or the access log.
 
-// Layers: each imports only those above it, and has no inner cycle. A test in `lab/architecture` enforces that.
+// These modules are layers: each imports only the modules listed before it, and has no internal import cycle. A test in
+// `lab/architecture` enforces both rules.
 mod base;
 mod model;
 mod history;
@@ -100,7 +102,7 @@ pub use trades::{
     DateOrder, DecimalMark, FileQuestion, FileQuestions, Interpretation, LineStatus, ReadingReport, workbook_limits,
 };
 
-/// The database of queued instructions in a data directory.
+/// The file name of the database of queued instructions, within the data directory.
 pub const INSTRUCTIONS_FILE: &str = instructions::store::FILE_NAME;
-/// The database of failures and of the results of files in a data directory.
+/// The file name of the database of failed instructions and trade file results, within the data directory.
 pub const RESULTS_FILE: &str = results::FILE_NAME;

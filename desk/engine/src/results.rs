@@ -5,8 +5,8 @@
 //! 1. No settlement depends on this database. A single instruction that succeeds never touches it, and one that fails
 //!    does not wait for it.
 //! 2. Its size is bounded by [`RETENTION`], and by the limits on failures and on files.
-//! 3. An entry contains what was reported to its sender, so it is visible only to callers that may see everything that
-//!    the sender could.
+//! 3. An entry contains the result as it was reported to the sender. It is therefore visible only to callers with
+//!    access to all of the sender's parties.
 //!
 //! Entries are deliberately not synced individually. An entry survives a process crash, but a power failure may lose
 //! the last few seconds.
@@ -47,10 +47,10 @@ const SCHEMA: Schema =
     Schema { name: "results", migrations: &[TABLES], describe_error: |fault| format!("{fault}. {CORRUPTION_ADVICE}") };
 const CORRUPTION_ADVICE: &str =
     "If the file is corrupt, move it away with its -wal and -shm files. No settlement depends on it";
-/// The maximum time for which an entry is retained.
+/// How long failed instructions and trade file results are retained.
 const RETENTION: Duration = Duration::from_secs(30 * 24 * 3_600);
-/// An id combines a time in milliseconds with a counter, so that it does not reveal how many entries other callers have
-/// created.
+/// The number of ids available per millisecond. An id combines a timestamp with a counter, so that it does not reveal
+/// how many entries other callers have created.
 const IDS_PER_MILLISECOND: u64 = 1_000;
 
 const TABLES: &str = "
@@ -89,7 +89,7 @@ pub struct PastProblem {
     pub code: u16,
     /// The error name.
     pub name: String,
-    /// Details of this occurrence.
+    /// The message that describes this occurrence of the error.
     pub detail: String,
     /// Whether the outcome is unknown, so that the instruction may have taken effect.
     pub is_unknown: bool,
@@ -102,7 +102,7 @@ impl From<&EngineError> for PastProblem {
     }
 }
 
-/// The failed instructions and the results of files of one desk.
+/// The database of a desk's failed instructions and trade file results.
 #[derive(Debug)]
 pub struct Results {
     database: Database,
@@ -127,7 +127,8 @@ impl Results {
         let path = directory.join(FILE_NAME);
         let (database, last_id) = Database::open(disk, &path, &SCHEMA, |connection, _format| {
             if is_journal_new {
-                // The ledger may be a different one, whose batch numbers start again.
+                // Reset the batch numbers of unresolved failures, because the ledger may have been replaced by one
+                // whose batch numbers start again.
                 connection.execute("UPDATE failures SET batch = 0 WHERE state = 'open'", [])?;
             }
 
@@ -181,13 +182,14 @@ fn oldest_id(now: LogTime) -> u64 {
     first_id_at(LogTime::from_unix_millis(now.unix_millis().saturating_sub(retention)))
 }
 
-/// Encodes a sender's visibility for the `audience` column.
+/// Encodes the parties that a sender may see for the `audience` column: a space-separated list, or `None` for all
+/// parties.
 fn audience_of(visibility: &Visibility) -> Option<String> {
     visibility.scope().map(|parties| parties.iter().map(Party::to_string).collect::<Vec<_>>().join(" "))
 }
 
-/// Whether a reader may see everything that an entry's sender could. Both arguments are encoded like the `audience`
-/// column.
+/// Whether the reader has access to every party that the stored result's sender could see. Both arguments are in the
+/// format of [`encode_visibility`].
 fn is_visible_to(reader: Option<&str>, audience: Option<&str>) -> bool {
     reader.is_none_or(|reader| {
         audience.is_some_and(|parties| !parties.is_empty() && parties.split(' ').all(|party| reader.contains(party)))

@@ -1,4 +1,5 @@
-//! Resolves one gridlock with the default budget, for `scripts/measure-netting`.
+//! Chooses which of the trades on standard input to settle together, using the default search budget.
+//! `scripts/measure-netting` runs this example.
 //!
 //! Reads the maximum number of trades to settle, a line of balances, and one line per trade. A trade line has the
 //! weight, followed by each leg's paying account, receiving account and amount. Prints the weight achieved by gross

@@ -1,4 +1,4 @@
-//! Signed integers of 192 bits, in which no sum of 128-bit amounts overflows.
+//! A signed 192-bit integer type, which is wide enough to sum 128-bit amounts without overflow.
 
 use std::ops::{Add, AddAssign, Neg, SubAssign};
 

@@ -1,28 +1,29 @@
-//! Depth-first branch and bound on a window of trades. Each branch fixes a trade that is fractional in the linear
-//! relaxation, then propagates the consequences.
+//! Depth-first branch and bound over a subset of the trades (a window). Each branch includes or excludes a trade that
+//! settles only partly in the linear relaxation, then propagates the consequences.
 
 use crate::effort::WorkMeter;
 use crate::model::{Model, Selection};
 use crate::simplex::{RelaxationResult, Simplex, TOLERANCE};
 use crate::window::Window;
 
-/// A trade's settled fraction is treated as integral if it is this close to 0 or 1.
+/// The distance from 0 or 1 within which a trade's settled fraction is treated as an integer.
 const INTEGRALITY_TOLERANCE: f64 = 1e-7;
-/// The minimum divisor in a pseudocost update. A smaller change in a trade's fraction predicts the cost of a full
-/// change poorly.
+/// The smallest divisor used when estimating a trade's branching cost (pseudocost). The estimate divides by the change
+/// in the trade's settled fraction, so a tiny change would make it unreliable.
 const FRACTION_CHANGE_MIN: f64 = 0.05;
-/// The work, in budget steps, charged for examining one coefficient of a row.
+/// The number of steps charged to the search budget for examining one coefficient of a constraint.
 const STEPS_PER_COEFFICIENT: usize = 6;
 
 /// Whether a branch-and-bound search explored its whole tree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SearchOutcome {
-    /// The whole tree was explored, so the window has no better selection.
+    /// The whole tree was explored, so no better selection exists among the trades that were searched.
     Complete,
     Incomplete,
 }
 
-/// Searches for a selection of greater weight that differs from `best` only within the window, and stores it in `best`.
+/// Searches for a selection of trades with a greater total weight than `best`, changing only the trades in `window`.
+/// Stores any improvement in `best`.
 pub(crate) fn search(
     model: &Model,
     window: &Window,
@@ -44,7 +45,8 @@ pub(crate) fn search(
         target_weight: weight_to_beat(window, best),
         best,
     };
-    // The unexplored branches, each with the trail length to backtrack to.
+    // Keep a stack of unexplored branches, each with the number of fixed trades to backtrack to before taking the
+    // branch.
     let (mut open, mut taken) = (Vec::new(), None);
     for _ in 0..nodes_max {
         let branch = match tree.visit(taken, effort) {
@@ -67,7 +69,8 @@ pub(crate) fn search(
     SearchOutcome::Incomplete
 }
 
-/// Returns the weight that a selection must reach within the window to beat `best`, given that weights are integers.
+/// Returns the scaled total weight that the trades selected from `window` must reach to improve on `best`. Weights are
+/// integers, so a margin of half a unit is enough.
 fn weight_to_beat(window: &Window, best: &Selection) -> f64 {
     let settled = window.trades.iter().zip(&window.weights).filter(|(trade, _)| best.contains(**trade));
     settled.map(|(_, weight)| weight).sum::<f64>() + 0.5 / window.weight_unit
@@ -78,7 +81,9 @@ fn weight_to_beat(window: &Window, best: &Selection) -> f64 {
 struct Branch {
     column: usize,
     is_selected: bool,
-    /// The parent node's bound and the trade's settled fraction there, if the trade was fractional.
+    /// The parent node's linear relaxation result, as
+    /// `(upper bound on the total weight, this trade's settled fraction)`. Present only when branching on a partly
+    /// settled trade.
     parent_relaxation: Option<(f64, f64)>,
 }
 
@@ -87,21 +92,25 @@ struct SearchTree<'a> {
     window: &'a Window,
     simplex: Simplex<'a>,
     fixed: Vec<Option<bool>>,
-    /// The columns fixed so far, in order, for backtracking.
+    /// The columns (trades) that have been included or excluded so far, in order, so that backtracking can undo the
+    /// decisions.
     trail: Vec<usize>,
-    /// The highest balance that each row can still reach.
+    /// The highest balance that each constraint's account can still reach, given the trades included or excluded so
+    /// far.
     balances_max: Vec<f64>,
-    /// The rows whose highest reachable balance has fallen since they were last propagated.
+    /// The account constraints that must be propagated again, because the account's highest reachable balance has
+    /// fallen.
     tightened_rows: Vec<usize>,
-    /// For each column, the summed loss in the bound per unit change and the sample count, first for excluding the
-    /// column and then for including it.
+    /// Statistics for choosing which trade to branch on, as `[when excluded, when included]` per trade. Each entry is
+    /// the `(sum, count)` of past drops in the objective bound, per unit change in the trade's settled fraction.
     pseudocosts: Vec<[(f64, f64); 2]>,
     target_weight: f64,
     best: &'a mut Selection,
 }
 
 impl SearchTree<'_> {
-    /// The branch to take next. `None` if there is no better set below this node.
+    /// Evaluates the current search node and returns the branch to take next, or `None` if the node's subtree contains
+    /// no better selection of trades.
     fn visit(&mut self, taken: Option<Branch>, effort: &mut WorkMeter<'_>) -> Option<Branch> {
         let relaxed = self
             .propagate(effort)
@@ -126,8 +135,8 @@ impl SearchTree<'_> {
         }
     }
 
-    /// Fixes the trades that must be included or excluded to avoid overdrawing a row. Returns `None` if an overdraft is
-    /// unavoidable.
+    /// Includes or excludes every trade for which the opposite choice would overdraw an account. Returns `None` if an
+    /// overdraft is unavoidable.
     fn propagate(&mut self, effort: &mut WorkMeter<'_>) -> Option<()> {
         while let Some(row) = self.tightened_rows.pop() {
             let balance_max = self.balances_max[row] + TOLERANCE;
@@ -163,8 +172,8 @@ impl SearchTree<'_> {
         }
     }
 
-    /// Branches on the fractional trade that is expected to lower the bound most. A random factor diversifies repeated
-    /// searches of the same window.
+    /// Branches on the partly settled trade that is expected to lower the objective bound most. A random factor
+    /// diversifies repeated searches of the same trades.
     fn fractional_branch(&self, bound: f64, effort: &mut WorkMeter<'_>) -> Option<Branch> {
         let (mut branch, mut highest) = (None, -1.0);
         for (column, share) in self.simplex.settled_fractions().iter().enumerate() {
@@ -191,8 +200,9 @@ impl SearchTree<'_> {
         })
     }
 
-    /// Verifies the rounded relaxation in exact integers. If an account is overdrawn by less than floating point can
-    /// detect, branches on one of that account's trades.
+    /// Rounds the linear relaxation's solution, checks it with exact integer arithmetic, and stores it if it is the
+    /// best so far. If floating-point error hid an overdraft, returns a branch on one of the overdrawn account's
+    /// trades.
     fn verify_rounded(&mut self, effort: &mut WorkMeter<'_>) -> Option<Branch> {
         let mut candidate = self.best.clone();
         for ((trade, share), fixed) in self.window.trades.iter().zip(self.simplex.settled_fractions()).zip(&self.fixed)

@@ -1,4 +1,4 @@
-//! Counts work, and draws the search's random numbers from a fixed sequence.
+//! Measures the gridlock search's work against its budget, and provides deterministic pseudorandom numbers.
 
 /// The number of work steps between calls to the caller's interruption check.
 const INTERRUPT_CHECK_STEPS: u64 = 1_000_000;

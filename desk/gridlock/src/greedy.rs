@@ -4,7 +4,8 @@ use std::cmp::Reverse;
 
 use crate::model::{Model, Selection};
 
-/// Gross settlement: tries the trades one by one in their order, again and again until none settles.
+/// Returns the trades that gross settlement would settle. Tries each trade individually in input order, and repeats
+/// until no more trades can be funded.
 pub(crate) fn gross_settlement(model: &Model) -> Selection {
     fill_in_order(model, Selection::empty(model), (0..model.trades.len()).collect())
 }
@@ -42,9 +43,11 @@ fn fill_in_order(model: &Model, mut selection: Selection, mut waiting: Vec<usize
     }
 }
 
-/// Starts with all trades and removes payments from overdrawn accounts: the smallest payment that clears the overdraft,
-/// or else the largest. While there are too many trades, removes the trade of lowest weight. This finds cycles that are
-/// longer than any window.
+/// Selects all trades, then removes trades until the selection is feasible. This finds payment cycles that are too long
+/// for the local search.
+///
+/// For an overdrawn account, removes the smallest payment that clears the overdraft, or else the largest payment. While
+/// there are too many trades, removes the trade with the lowest weight.
 fn remove_until_feasible(model: &Model) -> Selection {
     let mut selection = Selection::empty(model);
     (0..model.trades.len()).for_each(|trade| selection.set(model, trade, true));

@@ -1,7 +1,8 @@
-//! Gridlock resolution: chooses the trades that settle together, so that their weight is greatest and no account is overdrawn.
+//! Gridlock resolution: chooses the queued trades to settle together, maximising their total weight (value) without
+//! overdrawing any account.
 //!
 //! ```text
-//! Gridlock ─► without what can never settle ─► the best of three greedy sets ─► branch and bound, on all and on windows ─► Resolution
+//! Gridlock ─► drop infeasible trades ─► best of three greedy sets ─► branch and bound (whole, windows) ─► Resolution
 //! ```
 //! The problem is NP-hard, so the search runs under a [`Budget`].
 //!
@@ -11,7 +12,7 @@
 //! 2. For any budget, the result's weight is at least that of gross settlement in input order.
 //! 3. The same input and budget give the same result, unless the caller interrupts the search.
 //!
-//! Deliberately absent: parties, assets, ledgers, clocks, threads.
+//! This crate deliberately does not know about parties, assets or ledgers, and uses no clocks or threads.
 
 mod amount;
 mod model;
@@ -31,12 +32,12 @@ const WORK_PER_TRADE: u64 = 10_000_000;
 /// The number of trades beyond which the default search budget stops growing.
 const BUDGETED_TRADES_MAX: u64 = 250;
 
-/// An amount that moves between two accounts. An account is what one party holds of one asset.
+/// A transfer of an amount between two accounts. An account is one party's balance of one asset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Movement {
     /// The paying account, as an index into [`Gridlock::balances`].
     pub from: usize,
-    /// The account that is paid.
+    /// The receiving account, as an index into [`Gridlock::balances`].
     pub to: usize,
     /// The amount moved, in minor units.
     pub amount: u128,
@@ -65,11 +66,11 @@ pub struct Gridlock {
 pub struct Budget {
     /// The maximum amount of work, in steps that each cost about one multiplication.
     pub work: u64,
-    /// The most trades that may settle together.
+    /// The maximum number of trades that may settle together.
     pub trades_max: usize,
 }
 
-/// Trades that can settle together.
+/// The result of gridlock resolution: a set of trades that can settle together.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Resolution {
     /// The indices of the selected trades, in ascending order.
@@ -94,7 +95,7 @@ impl Gridlock {
     /// steps, and stops the search early if it returns true.
     ///
     /// # Panics
-    /// If a leg names an account without a balance.
+    /// Panics if a leg's account index is out of range for `balances`.
     #[must_use]
     pub fn resolve(&self, budget: Budget, is_interrupted: &dyn Fn() -> bool) -> Resolution {
         let model = Model::from_gridlock(self, budget.trades_max);
@@ -113,7 +114,7 @@ impl Gridlock {
         Resolution { trades, weight: best.weight(), gross_weight }
     }
 
-    /// Whether no account is overdrawn once all these trades have settled.
+    /// Returns whether the given trades can settle together without overdrawing any account.
     ///
     /// # Panics
     /// Panics if a trade or account index is out of range.

@@ -59,13 +59,13 @@ impl Model {
         for (number, trade) in trades.iter().enumerate() {
             trade.balance_changes.iter().for_each(|(account, change)| account_trades[*account].push((number, *change)));
         }
-        // Sort each account's largest payment first.
+        // Sort each account's balance changes in ascending order, so that its largest outgoing payment comes first.
         account_trades.iter_mut().for_each(|account_trades| account_trades.sort_by_key(|(_, change)| *change));
         Self { balances, trades, account_trades }
     }
 
-    /// Returns whether each trade could ever settle. A trade cannot if it pays more than the account's balance plus all
-    /// inflows from possible trades.
+    /// Returns whether each trade could ever settle. A trade is ruled out if it pays more than the paying account's
+    /// balance plus all inflows from the trades that remain.
     fn possible_trades(&self) -> Vec<bool> {
         let inflow = |account_trades: &[(usize, Amount)], sum| {
             account_trades.iter().fold(sum, |sum, it| sum + it.1.max(Amount::ZERO))
@@ -90,7 +90,8 @@ impl Model {
         is_possible
     }
 
-    /// The account that limits the number of trades.
+    /// Returns the index of the artificial account that enforces the limit on the number of trades. Each selected trade
+    /// pays one unit from this account.
     pub(crate) const fn limit_account(&self) -> usize {
         self.balances.len() - 1
     }

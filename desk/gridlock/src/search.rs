@@ -8,35 +8,41 @@ use crate::model::{Model, Selection};
 use crate::simplex::{RelaxationResult, Simplex};
 use crate::window::Window;
 
-/// The largest tableau, in entries: 4 MB.
+/// The maximum number of simplex tableau entries (4 MB) for a search over all trades. Larger problems are searched only
+/// in subsets.
 const TABLEAU_ENTRIES_MAX: usize = 500_000;
-/// The node limit for the first search over all trades. The limit doubles for each later search.
+/// The maximum number of branch-and-bound nodes in the first search over all trades. The limit doubles for each later
+/// search.
 const INITIAL_NODES_MAX: usize = 1_000;
-/// The work spent on windows, as a multiple of the work of the preceding search over all trades.
+/// The work spent on searching subsets of the trades (windows), as a multiple of the work of the preceding search over
+/// all trades.
 const WINDOW_WORK_RATIO: u64 = 3;
-/// The node limit for the search of one window.
+/// The maximum number of branch-and-bound nodes in the search of one subset of the trades (a window).
 const WINDOW_NODES_MAX: usize = 300;
-/// The minimum window size. A window grows while its searches complete within the node limit, and shrinks otherwise.
+/// The minimum number of trades in a window (the subset that is re-optimised). The size grows after a search that
+/// completes within the node limit, and shrinks otherwise.
 const WINDOW_TRADES_MIN: usize = 16;
 const INITIAL_WINDOW_TRADES: usize = 40;
 const WINDOW_TRADES_MAX: usize = 400;
-/// Added to each trade's loss, as a fraction of the greatest weight, so that trades with zero loss are also ranked
-/// randomly.
+/// The offset added to each trade's cost when choosing the trades to re-optimise, as a fraction of the greatest weight.
+/// Trades are ranked by cost times a random number, so without the offset all zero-cost trades would tie.
 const LOSS_MIN: f64 = 0.02;
-/// The work of ranking one trade for a window.
+/// The number of steps charged to the search budget for ranking one trade, when choosing the trades to re-optimise.
 const RANK_STEPS: usize = 40;
 
-/// The strategies for choosing which trades to re-optimise in a window.
+/// The strategies for choosing which subset of the trades to re-optimise next.
 #[derive(Debug, Clone, Copy)]
 enum Neighbourhood {
-    /// Trades that share accounts, beginning with one that does not settle.
+    /// Chooses trades that are linked by shared accounts, starting from a trade that is not in the best selection.
     Connected,
     Random,
-    /// Trades on which the full linear relaxation disagrees, or nearly disagrees, with the best selection.
+    /// Prefers trades that the linear relaxation would decide differently from the best selection so far, or that would
+    /// cost little to decide differently.
     RelaxationGuided,
 }
 
-/// Searches within the budget, and returns a selection whose weight is at least that of `best`.
+/// Searches for a better selection of trades than `best` until the work budget is spent or the selection is optimal.
+/// The result is never worse than `best`.
 pub(crate) fn improve(model: &Model, mut best: Selection, effort: &mut WorkMeter<'_>) -> Selection {
     let count = model.trades.len();
     if (0..count).all(|trade| best.contains(trade)) {
@@ -79,7 +85,8 @@ pub(crate) fn improve(model: &Model, mut best: Selection, effort: &mut WorkMeter
     greedy::fill_by_weight(model, best)
 }
 
-/// Returns each trade's reduced gain in the window's linear relaxation, which is 0 for a fractional trade.
+/// Solves the linear relaxation of `window` and returns each trade's reduced cost: the change in total weight per unit
+/// increase of its settled fraction. The value is 0 for a partly settled trade.
 fn relaxed_gains(window: &Window, effort: &mut WorkMeter<'_>) -> Vec<f64> {
     let (mut simplex, mut gains) = (Simplex::new(window), vec![0.0; window.trades.len()]);
     if matches!(simplex.solve(&vec![None; gains.len()], f64::NEG_INFINITY, effort), RelaxationResult::Bound(_)) {
@@ -107,7 +114,8 @@ fn lowest_ranked(
     trades
 }
 
-/// Builds a window by repeatedly adding trades that share an account with a trade already in the window.
+/// Chooses up to `size` trades to re-optimise, by repeatedly adding a trade that shares an account with an already
+/// chosen trade.
 fn connected_trades(model: &Model, best: &Selection, size: usize, effort: &mut WorkMeter<'_>) -> Vec<usize> {
     let count = model.trades.len();
     let start = effort.random_below(count);

@@ -1,7 +1,9 @@
-//! The linear relaxation of a window, in which a trade may settle in part: the dual simplex method on a dense tableau.
+//! Solves the linear relaxation of trade selection, in which a trade may settle partly, using the dual simplex method
+//! on a dense tableau.
 //!
-//! The variables are the window's columns, from 0 to 1, and then the balances of its rows, from 0 up. Each column has two bounds,
-//! so every basis stays dual feasible whichever of them are fixed, and a search never has to restore one.
+//! The variables are each trade's settled fraction (from 0 to 1), followed by each account's balance (at least 0). The
+//! fractions are bounded on both sides, so every basis stays dual feasible whichever trades are fixed. Branch and bound
+//! therefore never has to restore an earlier basis.
 
 use crate::effort::WorkMeter;
 use crate::window::Window;
@@ -10,14 +12,16 @@ use crate::window::Window;
 pub(crate) const TOLERANCE: f64 = 1e-9;
 /// The smallest usable pivot. Smaller tableau entries are treated as rounding errors.
 const PIVOT_MIN: f64 = 1e-9;
-/// The tableau is rebuilt after this many pivots, before rounding errors accumulate.
+/// The number of pivots after which the tableau is rebuilt, to stop rounding errors from accumulating. Also limits the
+/// pivots in one solve.
 const PIVOTS_MAX: usize = 2_000;
-/// The work of looking at one column or row, compared with updating one entry.
+/// The number of steps charged to the search budget for scanning one column or row. Updating one tableau entry costs
+/// one step.
 const SCAN_STEPS: usize = 12;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum RelaxationResult {
-    /// An upper bound on the weight of any selection.
+    /// The relaxation's optimum, which is an upper bound on the total weight of any selection of trades.
     Bound(f64),
     /// No selection can reach the target weight.
     BelowTarget,
@@ -30,14 +34,15 @@ pub(crate) struct Simplex<'a> {
     window: &'a Window,
     /// The row-major matrix of how each basic variable changes with each nonbasic variable.
     tableau: Vec<f64>,
-    /// How the weight changes with each variable that is not basic.
+    /// The reduced cost of each nonbasic variable: the change in total weight per unit increase of the variable.
     gains: Vec<f64>,
     basic: Vec<usize>,
     nonbasic: Vec<usize>,
     values: Vec<f64>,
     bounds: Vec<(f64, f64)>,
     pivot_count: usize,
-    /// A scratch buffer, stored (like `pivot_row`) to reuse its allocation.
+    /// A scratch buffer for the variables that could enter the basis. It is a field so that its allocation is reused
+    /// across pivots.
     entering_candidates: Vec<(f64, usize)>,
     pivot_row: Vec<f64>,
 }
@@ -68,13 +73,15 @@ impl<'a> Simplex<'a> {
         &self.values[..self.nonbasic.len()]
     }
 
-    /// Returns the nonbasic columns, each with the change in the bound per unit increase of its settled fraction.
+    /// Returns the column of each nonbasic trade with its reduced cost: the change in total weight per unit increase of
+    /// its settled fraction.
     pub(crate) fn reduced_gains(&self) -> impl Iterator<Item = (usize, f64)> {
         let all = self.nonbasic.iter().copied().zip(self.gains.iter().copied());
         all.filter(|(variable, _)| *variable < self.nonbasic.len())
     }
 
-    /// Solves the relaxation with the given columns fixed. Stops as soon as the bound falls below `target_weight`.
+    /// Solves the linear relaxation, with the trades in `fixed` forced to settle or not to settle. Stops as soon as the
+    /// upper bound on the total weight falls below `target_weight`.
     pub(crate) fn solve(
         &mut self,
         fixed: &[Option<bool>],
@@ -110,7 +117,8 @@ impl<'a> Simplex<'a> {
         RelaxationResult::NotConverged
     }
 
-    /// The row whose variable is furthest beyond a bound, and that bound.
+    /// Chooses the variable that leaves the basis, which is the variable with the largest bound violation. Returns its
+    /// row and the violated bound, or `None` if the solution is feasible.
     fn choose_leaving(&self) -> Option<(usize, f64)> {
         let (mut worst, mut furthest) = (None, TOLERANCE);
         for (row, variable) in self.basic.iter().enumerate() {
@@ -123,8 +131,9 @@ impl<'a> Simplex<'a> {
         worst
     }
 
-    /// Chooses the nonbasic variable that brings the row to its bound at the least loss, and returns its index. Cheaper
-    /// variables that are insufficient flip to their other bounds (the bound-flipping ratio test).
+    /// Chooses the variable that enters the basis, and returns its index. Uses the bound-flipping ratio test:
+    /// candidates are tried from the cheapest, and a candidate that cannot move `row` all the way to `target` is
+    /// flipped to its opposite bound.
     fn choose_entering(&mut self, row: usize, target: f64, effort: &mut WorkMeter<'_>) -> Option<usize> {
         let (width, missing) = (self.nonbasic.len(), target - self.values[self.basic[row]]);
         let mut candidates = std::mem::take(&mut self.entering_candidates);
@@ -133,7 +142,8 @@ impl<'a> Simplex<'a> {
             let (lower, upper) = self.bounds[*variable];
             let direction = if self.values[*variable] <= lower { missing.signum() } else { -missing.signum() };
             if lower < upper && entry * direction > PIVOT_MIN {
-                // among equal losses, the largest entry is the safest pivot
+                // Add a tiny offset, so that ties at zero reduced cost favour the largest tableau entry, which is the
+                // most numerically stable pivot.
                 candidates.push(((self.gains[index].abs() + TOLERANCE * TOLERANCE) / entry.abs(), index));
             }
         }
@@ -155,7 +165,7 @@ impl<'a> Simplex<'a> {
         found
     }
 
-    /// Sets a variable that is not basic.
+    /// Sets the value of a nonbasic variable, and updates the basic variables accordingly.
     fn set_nonbasic(&mut self, index: usize, value: f64, effort: &mut WorkMeter<'_>) {
         let step = value - std::mem::replace(&mut self.values[self.nonbasic[index]], value);
         if step != 0.0 {

@@ -7,30 +7,32 @@ use crate::amount::Amount;
 use crate::effort::WorkMeter;
 use crate::model::{Model, Selection};
 
-/// The work, in budget steps, charged for preparing one balance change.
+/// The number of steps charged to the search budget for converting one balance change to a coefficient of the linear
+/// program.
 const STEPS_PER_COEFFICIENT: usize = 400;
 
-/// The constraint for an account that the window's trades could overdraw, scaled so that the largest coefficient is 1
-/// or −1.
+/// A row of the linear program, which requires one account's balance to stay non-negative. It is scaled so that the
+/// largest coefficient is 1 or −1.
 #[derive(Debug)]
 pub(crate) struct Row {
     pub(crate) account: usize,
-    /// The account's balance without the window's trades. It may be negative.
+    /// The account's scaled balance if none of the trades being re-optimised settles. It may be negative.
     pub(crate) balance: f64,
-    /// The `(column, balance change)` pairs, in descending order of magnitude.
+    /// The change that each trade makes to the account's balance, as `(column, scaled change)`, in descending order of
+    /// magnitude.
     pub(crate) changes: Vec<(usize, f64)>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Window {
-    /// The trade of each column.
+    /// The index of the trade that each column of the linear program represents.
     pub(crate) trades: Vec<usize>,
-    /// The weight of each column. The largest is 1.
+    /// The weight of each column's trade, scaled so that the largest weight is 1.
     pub(crate) weights: Vec<f64>,
-    /// The unscaled weight that a scaled weight of 1 represents.
+    /// The factor that converts a scaled weight back to the trade's original weight.
     pub(crate) weight_unit: f64,
     pub(crate) rows: Vec<Row>,
-    /// The `(row, balance change)` pairs of each column.
+    /// The balance changes of each column's trade, as `(constraint row, scaled change)` pairs.
     pub(crate) columns: Vec<Vec<(usize, f64)>>,
 }
 

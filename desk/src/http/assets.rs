@@ -1,4 +1,5 @@
-//! Assets: their descriptions on the ledger, and their symbols in the address book.
+//! Handlers for assets, whose names and decimals are stored on the ledger and whose symbols are stored in the address
+//! book.
 
 use std::sync::Arc;
 
@@ -20,11 +21,11 @@ use crate::desk::Desk;
 use crate::principal::Principal;
 use crate::problems::http_failure;
 
-/// An asset.
+/// An asset, with its identifier, display name and number of decimals.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Asset)]
 pub(super) struct AssetView {
-    /// The shortest form of the asset that is accepted in amounts.
+    /// The shortest way to write the asset in an amount, such as `USD` or `USD@alice`.
     written_as: String,
     /// The asset as `SYMBOL@ISSUER`, where `ISSUER` is the issuer's public key.
     asset: String,
@@ -32,7 +33,7 @@ pub(super) struct AssetView {
     /// minor units.
     name: Option<String>,
     decimals: Option<u8>,
-    /// Present if the symbol has been reassigned to a different issuer since the desk started.
+    /// A warning that is present if the symbol has been reassigned to a different issuer since the desk started.
     #[serde(skip_serializing_if = "Option::is_none")]
     warning: Option<String>,
     /// Whether amounts require a decimal point, because the asset may have been used in minor units before its decimals
@@ -46,7 +47,7 @@ pub(super) struct AssetView {
 #[schema(examples(json!({ "issuer": "alice", "symbol": "USD", "name": "US dollar", "decimals": 2 })))]
 pub(crate) struct NewAsset {
     pub(crate) issuer: String,
-    /// Up to 16 letters, digits, `.`, `-` or `_`.
+    /// The asset's symbol, which has up to 16 letters, digits, `.`, `-` or `_`.
     pub(crate) symbol: String,
     /// The display name, up to 64 bytes. It is recorded on the ledger together with `decimals`, and cannot be changed.
     pub(crate) name: Option<String>,

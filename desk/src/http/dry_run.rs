@@ -1,4 +1,5 @@
-//! Parses the `dry_run` parameter. Anything that may be intended as a dry run is either treated as one or refused.
+//! Parses the `dry_run` parameter. A request that might be intended as a dry run is never executed: it is either
+//! treated as a dry run or refused.
 
 use axum::http::Uri;
 use proto::Problem;
@@ -16,7 +17,7 @@ pub(super) fn asks_for_dry_run(uri: &Uri) -> Result<bool, Problem> {
 /// Parses the value of the `dry_run` parameter.
 pub(super) fn is_dry_run(value: Option<&str>) -> Result<bool, Problem> {
     match value.map(str::to_ascii_lowercase).as_deref() {
-        // A caller that passes `dry_run` without a value does not intend to settle.
+        // Treat `dry_run` without a value as true, because the caller does not intend to settle.
         Some("" | "true" | "1" | "yes" | "on") => Ok(true),
         Some("false" | "0") | None => Ok(false),
         Some(_) => Err(Problem::bad_request(DRY_RUN_PARAMETER, "must be `true` or `false`")),

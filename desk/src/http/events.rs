@@ -36,7 +36,8 @@ pub(super) struct EventsQuery {
     asset: Option<String>,
     /// Filter by the reference of any party.
     reference: Option<String>,
-    /// Continue past gaps in the desk's journal. The stream then sends a `gap` event instead of error 308.
+    /// Continue past batches that are missing from the desk's journal. The stream then sends a `gap` event instead of
+    /// error 308.
     #[serde(default)]
     skip_gaps: bool,
 }

@@ -38,7 +38,7 @@ pub(super) struct FileQuery {
     decimal_mark: Option<String>,
     /// The date order, if the file is ambiguous: `dmy` or `mdy`.
     date_order: Option<String>,
-    /// Column meanings, such as `Account:party,Fee:ignore`.
+    /// The meanings of the file's columns, as `heading:meaning` pairs such as `Account:party,Fee:ignore`.
     columns: Option<String>,
     /// The workbook sheet to read, if several may contain trades.
     sheet: Option<String>,
@@ -46,9 +46,10 @@ pub(super) struct FileQuery {
     hidden_rows: Option<String>,
     /// Which value to use if a sheet displays rounded numbers: `stored` or `shown`.
     number_cells: Option<String>,
-    /// Set to `ignore` to read rows even if a title above them suggests that they should not settle.
+    /// Set to `ignore` to read all rows, even below a title row whose text suggests that they are not meant to settle.
     titles: Option<String>,
-    /// The name of a saved mapping, or `none`. Defaults to the mapping saved for the file's header.
+    /// The name of a saved mapping (stored options for reading a file), or `none`. Defaults to the mapping saved for
+    /// the file's header.
     mapping: Option<String>,
     /// Save these options and the file's header as a mapping with this name, even in a dry run. Requires the
     /// `administer` right.
@@ -132,7 +133,8 @@ pub(super) async fn settle_file(
 impl FileQuery {
     fn options(self) -> Result<FileOptions, Problem> {
         let mut options = FileOptions { dry_run: is_dry_run(self.dry_run.as_deref())?, ..FileOptions::default() };
-        // Handle `keep` separately from the other options, so that an empty value is refused.
+        // Parse the `keep` option (queue the file's lines) separately, because an empty value must be refused. For the
+        // other options, an empty value is ignored.
         self.keep.iter().try_for_each(|keep| options.set_option("keep", keep))?;
         for (option, value) in [
             ("party", self.party),

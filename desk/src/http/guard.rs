@@ -21,7 +21,7 @@ use crate::desk::Desk;
 use crate::principal::Principal;
 use crate::tokens::{AccessToken, TokenRight};
 
-/// The largest body that is read as a whole, in bytes: some 100,000 instructions.
+/// The maximum size of a request body that is buffered in memory, in bytes. This fits about 100,000 instructions.
 const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// How long a buffered request body may take to arrive.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -49,7 +49,7 @@ pub(crate) async fn authenticate_and_log(State(desk): DeskState, request: Reques
     desk.counters.record_request(response.status(), started.elapsed());
     // Omit the query for unauthenticated requests, because it may contain a misplaced secret.
     let path = uri.path_and_query().filter(|_| requester.token.is_some()).map_or(uri.path(), |path| path.as_str());
-    // A failed write is logged and does not change the response.
+    // Ignore a failed write to the access log. The failure is already reported, and must not change the response.
     drop(desk.access_log.write_request(&requester, method.as_str(), path, response.status().as_u16()));
     response.headers_mut().extend(
         HeaderValue::try_from(requester.request).map(|id| (header::HeaderName::from_static("x-request-id"), id)),
@@ -81,8 +81,8 @@ async fn admit(desk: &Desk, principal: Principal, mut request: Request, next: Ne
         let reason = desk.engine.not_ready_reason().unwrap_or_default();
         return Err(Problem::new(ProblemKind::Starting, reason).after(Duration::from_millis(500)).into());
     }
-    // Instructions refresh their own asset descriptions, and expiring the cache would make their responses fetch them
-    // again.
+    // Discard cached "asset has no description" results, so that the response uses current decimals. Skip this for
+    // `POST /v1/settlements`, whose instructions already refresh the descriptions that they need.
     if request.method().is_safe() || request.uri().path() != "/v1/settlements" {
         desk.engine.assets().expire();
     }
@@ -102,7 +102,7 @@ pub(super) async fn read_body(body: Body) -> Result<Bytes, Problem> {
     })
 }
 
-/// A JSON body, whatever its `Content-Type` says.
+/// An extractor that parses the request body as JSON, regardless of its `Content-Type`.
 #[derive(Debug)]
 pub(super) struct JsonBody<T>(pub(super) T);
 
@@ -134,10 +134,10 @@ macro_rules! rights {
 }
 
 rights! {
-    /// A caller with the right `see`.
+    /// Extracts the caller, and refuses the request unless its token has the `see` (read) right.
     MaySee => See;
-    /// A caller with the right `settle`.
+    /// Extracts the caller, and refuses the request unless its token has the `settle` right.
     MaySettle => Settle;
-    /// A caller with the right `administer`.
+    /// Extracts the caller, and refuses the request unless its token has the `administer` right.
     MayAdminister => Administer;
 }

@@ -20,15 +20,16 @@ pub(super) async fn replay(
     request: Request,
     next: Next,
 ) -> Result<Response, HttpFailure> {
-    // a dry run leaves its key free for the real request
+    // Bypass the response cache for reads, requests without an idempotency key, and dry runs. A dry run must leave its
+    // key unused for the real request.
     if request.method().is_safe()
         || !request.headers().contains_key(IDEMPOTENCY_KEY)
         || asks_for_dry_run(request.uri())?
     {
         return Ok(next.run(request).await);
     }
-    // Include the token's rights, so that a later token with the same name never receives responses that it may not
-    // see.
+    // Include the token's rights in the cache key, so that a later token with the same name never receives responses
+    // that it may not see.
     let client = format!("{:?}", principal.token);
     let (parts, body) = request.into_parts();
     let body = read_body(body).await?;
@@ -36,7 +37,8 @@ pub(super) async fn replay(
     let payload = [method.as_bytes(), path.as_bytes(), query.as_bytes(), &body];
     let key_use = desk.idempotency_keys.bind(&client, &parts.headers, &payload)?;
     if let Some(earlier) = key_use.as_ref().and_then(KeyUse::cached_response) {
-        // Catch up first, because a ledger restore may have invalidated the cached response.
+        // Catch up with the ledger before replaying the cached response, because a restore from backup may have
+        // invalidated it.
         desk.engine.follower().until_current().await.map_err(outcome_unknown)?;
         return Ok(earlier);
     }

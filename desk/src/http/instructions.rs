@@ -1,4 +1,5 @@
-//! `POST /v1/settlements`: one instruction, an array of them, or a stream of JSON lines.
+//! The handler for `POST /v1/settlements`, which accepts one instruction, an array of instructions, or a stream of JSON
+//! lines.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -29,12 +30,12 @@ use crate::principal::Principal;
 use crate::problems::http_failure;
 
 const JSON_LINES: &str = "application/x-ndjson";
-/// The maximum number of in-flight instructions per request, which is enough to fill the transactions of all
-/// strategies.
+/// The maximum number of in-flight instructions per request. This is enough for every contention strategy to fill its
+/// transactions.
 const IN_FLIGHT_MAX: usize = 4_096;
 /// The maximum number of instructions in an array. Their results are buffered until all have finished.
 const ARRAY_ITEMS_MAX: usize = 100_000;
-/// Longest line, in bytes.
+/// The maximum length of one line in a JSON Lines request, in bytes.
 const LINE_BYTES_MAX: usize = 64 * 1024;
 /// The maximum size of the results buffered for a client, in bytes. Many HTTP clients read nothing until they have sent
 /// the whole request.
@@ -51,7 +52,7 @@ pub(super) struct SettleQuery {
     pub(super) dry_run: Option<String>,
 }
 
-/// One instruction, or several.
+/// A request body that contains either one instruction or an array of instructions.
 #[derive(Debug, Serialize, ToSchema)]
 #[serde(untagged)]
 #[schema(as = Instructions)]
@@ -72,14 +73,15 @@ pub(super) enum InstructionsResponse {
     Many(Vec<InstructionResult>),
 }
 
-/// The result of one instruction in a bulk request. Contains `settlement`, `problem` or, in a dry run, `would`.
+/// The result of one instruction in a bulk request. Contains the `settlement`, an error (`problem`) or, in a dry run, a
+/// preview (`would`).
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct InstructionResult {
     /// The instruction's zero-based index in the request. Empty lines are counted.
     index: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
     reference: Option<String>,
-    /// True in a dry run, and absent otherwise.
+    /// Whether this result comes from a dry run. Present only if true.
     #[serde(skip_serializing_if = "Option::is_none")]
     dry_run: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -169,7 +171,8 @@ async fn settle_array(mode: ExecutionMode, body: &Bytes) -> Result<Response, Htt
             format!("an array may contain at most {ARRAY_ITEMS_MAX} instructions: send JSON lines ({JSON_LINES})");
         return Err(Problem::new(ProblemKind::MessageTooLarge, message).into());
     };
-    // Refuse the whole array, because the dry run may be intended for the other items too.
+    // Refuse the whole array if any item has a `dry_run` field, because the caller may have intended a dry run for the
+    // other items too.
     if let Some(problem) = items.iter().find_map(|item| misplaced_dry_run(item)) {
         return Err(problem.into());
     }
@@ -193,7 +196,8 @@ async fn settle_lines(mode: ExecutionMode, body: Body) -> Response {
     let reader = StreamReader::new(body.into_data_stream().map_err(std::io::Error::other));
     let mut lines =
         FramedRead::new(reader, AnyDelimiterCodec::new_with_max_length(vec![b'\n'], Vec::new(), LINE_BYTES_MAX));
-    // Read before the response starts, because a client that sent `Expect: 100-continue` waits for this read.
+    // Read the first line before starting the response, because a client that sent `Expect: 100-continue` waits until
+    // the server reads the body.
     let first = lines.next().await;
     let mut is_stopped = false;
     let instructions = stream::iter(first).chain(lines).enumerate().filter_map(move |(index, line)| {
@@ -222,7 +226,8 @@ async fn settle_lines(mode: ExecutionMode, body: Body) -> Response {
             }
         })
     });
-    // bounded by the permits that each message holds
+    // The channel can be unbounded, because each message holds one semaphore permit per byte, which limits the buffered
+    // data.
     let (sender, unread) = mpsc::unbounded_channel();
     let permits = Arc::new(Semaphore::new(UNREAD_BYTES_MAX));
     drop(seams::tasks::spawn(async move {

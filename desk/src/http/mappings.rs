@@ -15,14 +15,14 @@ use crate::desk::Desk;
 use crate::principal::Principal;
 use crate::problems::http_failure;
 
-/// List the mappings
+/// List the saved mappings for reading trade files
 #[utoipa::path(get, path = "/v1/mappings", tag = "mappings",
     responses((status = 200, description = "The mappings, sorted by name", body = Vec<SavedMapping>)))]
 pub(super) async fn list_mappings(State(desk): DeskState, _: MaySee) -> JsonResult<Vec<SavedMapping>> {
     Ok(Json(desk.run_blocking(|desk| Ok(desk.engine.files().mappings().all()?)).await?))
 }
 
-/// Get a mapping
+/// Get a saved mapping for reading trade files
 #[utoipa::path(get, path = "/v1/mappings/{name}", tag = "mappings", params(("name" = String, Path)),
     responses((status = 200, description = "The mapping", body = SavedMapping)))]
 pub(super) async fn get_mapping(
@@ -48,7 +48,7 @@ pub(super) async fn save_mapping(
     Ok(Json(save(&desk, &principal.0, mapping).await?))
 }
 
-/// Remove a mapping
+/// Remove a saved mapping for reading trade files
 #[utoipa::path(delete, path = "/v1/mappings/{name}", tag = "mappings", params(("name" = String, Path)),
     responses((status = 204, description = "The mapping was removed")))]
 pub(super) async fn remove_mapping(
@@ -61,7 +61,8 @@ pub(super) async fn remove_mapping(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Saves a mapping. The caller must be an administrator, because a mapping affects how every token's files are read.
+/// Saves a mapping (named options for reading trade files). The caller must be an administrator, because a mapping
+/// affects how every token's files are read.
 pub(crate) async fn save(
     desk: &Arc<Desk>,
     principal: &Principal,

@@ -1,4 +1,4 @@
-//! Parties and their balances.
+//! Handlers that list and add parties, and return their balances.
 
 use std::sync::Arc;
 
@@ -28,8 +28,8 @@ pub(super) struct PartyView {
     key: String,
     /// Whether the desk holds the party's signing key.
     has_key: bool,
-    /// Present if the party's key or read credential is missing, its key was replaced, a recovery of its keys is pending,
-    /// or the name has been reassigned since the desk started. Includes the remedy.
+    /// A warning with its remedy. Present if the party's key or read credential is missing, its key was replaced, a
+    /// recovery of its keys is pending, or the name has been reassigned since the desk started.
     #[serde(skip_serializing_if = "Option::is_none")]
     warning: Option<String>,
 }
@@ -73,8 +73,8 @@ pub(crate) struct NewParty {
     pub(crate) name: String,
     /// The address or public key of an external party to add to the address book. If omitted, the desk generates a key.
     pub(crate) address: Option<String>,
-    /// With `address`, include the party's future settlements in lists, events and the web UI. Use this for your own
-    /// parties that sign externally.
+    /// Whether to include the future settlements of the party at `address` in lists, events and the web UI. Use this
+    /// for your own parties that sign externally.
     #[serde(default, deserialize_with = "rest::null_as_default")]
     #[schema(nullable)]
     pub(crate) follow: bool,
@@ -135,8 +135,8 @@ pub(super) struct BalanceView {
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(super) struct BalancesQuery {
-    /// Return the balances at this time, or at the end of this date. Available only for parties that the desk follows.
-    /// Request a statement to get the corresponding signed head as well.
+    /// Return the balances at this time, or at the end of this date. Available only for parties whose settlements the
+    /// desk records. Request a statement to get the corresponding signed head as well.
     at: Option<String>,
 }
 

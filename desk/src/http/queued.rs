@@ -44,7 +44,8 @@ pub(super) enum QueuedResponse {
     Many(Vec<QueuedResult>),
 }
 
-/// The result of one instruction in a bulk request. Contains `instruction`, `problem` or, in a dry run, `would`.
+/// The result of one instruction in a bulk request. Contains the queued `instruction`, an error (`problem`) or, in a
+/// dry run, a preview (`would`).
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = KeptResult)]
 pub(super) struct QueuedResult {
@@ -72,14 +73,15 @@ pub(super) struct OwnerQuery {
 pub(super) struct ChangeQuery {
     /// The party that owns the reference. Required only if several parties use the same reference.
     party: Option<String>,
-    /// The expected version. The change is refused if the instruction has been amended since.
+    /// The instruction version that the caller expects. The change is refused if the instruction has been amended since
+    /// that version.
     version: Option<u32>,
     /// Validate the request and report what would happen, without changing anything.
     #[param(value_type = Option<bool>)]
     dry_run: Option<String>,
 }
 
-/// How many instructions were released.
+/// The number of instructions that were released from hold.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Released)]
 pub(super) struct ReleasedCount {
@@ -113,7 +115,8 @@ pub(super) async fn queue_instruction(
         )
     };
     let items = json_items(&body, ARRAY_ITEMS_MAX)?.ok_or_else(too_many)?;
-    // Refuse the whole array, because the dry run may be intended for the other items too.
+    // Refuse the whole array if any item has a `dry_run` field, because the caller may have intended a dry run for the
+    // other items too.
     if let Some(problem) = items.iter().find_map(|item| misplaced_dry_run(item)) {
         return Err(problem.into());
     }
@@ -261,7 +264,7 @@ async fn apply_change(
     Ok(Json(response.map_err(http_failure)?))
 }
 
-/// Get today's totals
+/// Get today's totals of queued instructions
 #[utoipa::path(get, path = "/v1/day", operation_id = "get_day", tag = "instructions",
     responses((status = 200, description = "Totals of the instructions that are open or ended today", body = DaySums)))]
 pub(super) async fn get_day_totals(State(desk): DeskState, MaySee(principal): MaySee) -> JsonResult<DaySums> {

@@ -35,11 +35,12 @@ pub(super) struct CredentialRequest {
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = PreparedPass)]
 pub(super) struct PreparedCredentialView {
-    /// The content in hexadecimal. Append the signature to form the read credential.
+    /// The unsigned credential in hexadecimal. Append the signature to form the read credential.
     content: String,
     /// The 48 bytes to sign, in hexadecimal. Use Ed25519, or ECDSA with SHA-256 for a P-256 key.
     message: String,
-    /// Present if the party has a signing policy. Name the key that signed when you add the credential.
+    /// The keys that may sign, if the party has a signing policy. Specify the key that signed when you add the
+    /// credential.
     #[serde(skip_serializing_if = "Option::is_none")]
     policy: Option<SigningKeys>,
     valid_until: String,
@@ -64,7 +65,8 @@ pub(super) async fn prepare_read_credential(
     }))
 }
 
-/// The content of a credential, the message to sign, and the keys that may sign it if the party has a policy.
+/// Prepares a read credential for `party`. Returns the unsigned credential, the message to sign and, if the party has a
+/// signing policy, the keys that may sign.
 pub(crate) async fn prepare_credential(
     desk: &Desk,
     principal: &Principal,
@@ -91,7 +93,8 @@ pub(crate) async fn prepare_credential(
 pub(super) struct NewCredential {
     /// The credential in hexadecimal, as printed by `seriatim wallet pass`.
     pass: String,
-    /// If `pass` is a prepared `content` followed by a signature, the entry of `policy.keys` that signed.
+    /// The public key that signed the credential, as listed in the signing policy's `policy.keys`. Specify it only if
+    /// you built `pass` by appending a signature to the prepared `content`.
     key: Option<String>,
 }
 
@@ -100,7 +103,8 @@ pub(super) struct NewCredential {
 #[schema(as = KeptPass)]
 pub(super) struct StoredCredentialView {
     party: String,
-    /// Renew the credential before this time. Otherwise the party's events are delayed until it is renewed.
+    /// The time at which the credential expires. After that time, the party's events are delayed until the credential
+    /// is renewed.
     valid_until: String,
 }
 

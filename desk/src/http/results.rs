@@ -47,7 +47,7 @@ pub(super) struct FailuresQuery {
     /// Only failures at or after this time, such as `2026-12-24` or `2026-12-24T21:00:00+04:00`. The default time zone
     /// is UTC.
     since: Option<String>,
-    /// Only failures before this time.
+    /// Return only the failures from before this time.
     until: Option<String>,
     /// The `next` value from the previous page.
     after: Option<String>,
@@ -85,7 +85,7 @@ pub(super) async fn list_failures(
     ))
 }
 
-/// Dismiss a failure
+/// Dismiss a failed instruction
 ///
 /// Marks the failure as no longer needing attention. It remains searchable, and nothing else changes.
 #[utoipa::path(post, path = "/v1/failures/{id}/dismiss", tag = "settlements", params(("id" = String, Path)),
@@ -98,7 +98,8 @@ pub(super) async fn dismiss_failure(
     Ok(Json(dismiss(&desk, &principal, &id).await?))
 }
 
-/// Dismisses a failure. The caller must have sent the instruction or be allowed to act for its party.
+/// Marks a failed instruction as no longer needing attention. The caller must have sent the instruction or be allowed
+/// to act for its party.
 pub(crate) async fn dismiss(desk: &Desk, principal: &Principal, id: &str) -> Result<FailureView, Problem> {
     let permit = |failure: &FailureView| {
         let party = failure.instruction.party.as_deref().and_then(|name| desk.engine.names().party("party", name).ok());
@@ -117,12 +118,12 @@ pub(crate) async fn dismiss(desk: &Desk, principal: &Principal, id: &str) -> Res
 pub(super) struct FilesQuery {
     /// Filter by a case-insensitive substring of the file name.
     name: Option<String>,
-    /// Only files that need attention.
+    /// Return only the files that need an operator's attention.
     #[serde(default)]
     needs_attention: bool,
-    /// Only files received at or after this time.
+    /// Return only the files received at or after this time.
     since: Option<String>,
-    /// Only files received before this time.
+    /// Return only the files received before this time.
     until: Option<String>,
     /// The `next` value from the previous page.
     after: Option<String>,
@@ -159,7 +160,7 @@ pub(super) async fn list_files(
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(super) struct LinesQuery {
-    /// Only the lines with this status, such as `failed`.
+    /// Return only the lines with this status, such as `failed`.
     status: Option<String>,
     /// The `next` value from the previous page.
     after: Option<String>,
@@ -168,12 +169,12 @@ pub(super) struct LinesQuery {
     limit: Option<usize>,
 }
 
-/// A file and a page of its line results, as originally reported.
+/// A submitted trade file's summary and one page of its per-line results, as they were reported at submission.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct FileResults {
     file: FileSummary,
-    /// For a queued file, the current state of the instructions that it created or amended. Present only on the first
-    /// page.
+    /// The current state of the queued instructions that the file created or amended. Present only for a queued file,
+    /// on the first page.
     #[serde(skip_serializing_if = "Option::is_none")]
     instructions: Option<FileInstructions>,
     lines: Vec<LineResult>,
@@ -255,7 +256,7 @@ pub(super) async fn approve_file(
     let approved = service.approve_file(&*principal, file, query.digest.as_deref()).await?;
     let instructions = service.file_instructions(&visibility, file).await?;
     if instructions.states.is_empty() {
-        // A file that queued no instructions is not an error, but an unknown file is.
+        // The file has no queued instructions, so check that it exists at all. An unknown file id must return an error.
         desk.results.file(&visibility, file).await?;
     }
     Ok(Json(ApprovedFile { approved, instructions }))

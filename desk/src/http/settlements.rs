@@ -42,9 +42,10 @@ pub(super) struct SettlementsQuery {
     since: Option<String>,
     /// Only settlements whose last event was before this time.
     until: Option<String>,
-    /// Like `since`, but defaults to the desk's time zone.
+    /// Only settlements whose last event was at or after this time or date. The default time zone is the desk's.
     from: Option<String>,
-    /// Like `until`, but defaults to the desk's time zone, and a date is inclusive.
+    /// Only settlements whose last event was before this time, or on or before this date. The default time zone is the
+    /// desk's.
     to: Option<String>,
     /// Sort newest first. In this order, a settlement that changes during pagination may be missed.
     #[serde(default)]
@@ -67,7 +68,8 @@ pub(super) struct SettlementPage {
     /// The `after` value for the next page, or null on the last page. A short or empty page is not necessarily the
     /// last.
     next: Option<String>,
-    /// Journal gaps that may cause settlements to be missing from this page or later pages. Absent if there are none.
+    /// The ranges of batches that are missing from the desk's journal, and whose settlements may therefore be missing
+    /// from this page or later pages. Absent if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     gaps: Vec<GapView>,
     /// Contains a warning if the ledger is not responding, in which case the page may be out of date.
@@ -147,7 +149,7 @@ pub(super) struct SettlementReceipt {
     transaction_canonical: String,
     /// The settlement's earlier transactions, which contain its other references, in hexadecimal.
     earlier_transactions: Vec<String>,
-    /// The asset descriptions, signed by the nodes, in hexadecimal.
+    /// The descriptions (name and decimals) of the settlement's assets, signed by the nodes, in hexadecimal.
     descriptions: String,
     /// The signing policies that authorised the transactions, signed by the nodes, in hexadecimal. Absent if no signer
     /// had a policy.
@@ -170,7 +172,8 @@ pub(super) async fn get_receipt(
     let (receipts, descriptions) = tokio::join!(proofs.receipts(&events), proofs.descriptions(&found.record));
     let SettlementProofs { transactions: mut earlier, statements, .. } = receipts?;
     let last = earlier.pop().expect("the proof of the last event is there");
-    // the amounts must have the decimals that the receipt proves
+    // Refresh the cached asset descriptions, so that amounts are formatted with the same decimals that the receipt
+    // proves.
     for signed in &descriptions {
         desk.engine.assets().refresh_description(&signed.first.description.asset).await?;
     }
@@ -191,11 +194,11 @@ pub(super) async fn get_receipt(
 pub(super) struct ProofView {
     check_with: String,
     version: u8,
-    /// The id of the terms, or of the payment's reference.
+    /// Identifies the proved settlement: a trade's terms id, or the id of a payment's reference.
     subject: String,
     /// The settlement's transactions with their receipts and attestations, in hexadecimal.
     canonical: String,
-    /// The asset descriptions, signed by the nodes, in hexadecimal.
+    /// The descriptions (name and decimals) of the settlement's assets, signed by the nodes, in hexadecimal.
     descriptions: String,
     /// The signing policies that authorised the transactions, signed by the nodes, in hexadecimal. Present in version 3.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -217,8 +220,8 @@ pub(super) async fn get_proof(
     Ok(Json(serde_json::from_str(&file.to_json()).expect("a file with a subject has these members")))
 }
 
-/// Returns a settlement's events up to and including `last`, oldest first. The journal has no events for other desks'
-/// parties.
+/// Returns a settlement's events up to and including `last`, oldest first. Returns only `last` if the settlement is not
+/// in this desk's journal, for example because its parties belong to other desks.
 async fn events_until(desk: &Desk, last: &SettlementRecord) -> Result<Vec<SettlementRecord>, Problem> {
     let mut events =
         match desk.engine.reader().settlement_history(&Visibility::ALL, ReaderPosition::from_record(last)).await {

@@ -34,17 +34,19 @@ pub(super) struct PreparedView {
     message: String,
     /// The parties that must sign, in hexadecimal. For a party without a signing policy, this is its public key.
     signers: Vec<String>,
-    /// Present if the signer has a signing policy. Submit `policy_signatures` instead of `signatures`.
+    /// The keys that may sign, if the signer has a signing policy. In that case, submit `policy_signatures` instead of
+    /// `signatures`.
     #[serde(skip_serializing_if = "Option::is_none")]
     policy: Option<SigningKeys>,
     /// The time at which the transaction expires.
     valid_until: String,
-    /// Warnings that the reference may already have settled, or that `merges` must be submitted first.
+    /// Warnings for the signer: the reference may already have settled, or the transactions in `merges` must be
+    /// submitted first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     warnings: Vec<String>,
-    /// Present if one transaction cannot spend enough of the party's positions. Sign and submit these merges in order,
-    /// and then this transaction, which spends their outputs.
+    /// Transactions that merge the party's positions, present if the funds are spread over too many positions for one
+    /// transaction. Sign and submit them in order, and then this transaction, which spends their outputs.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false, no_recursion)]
     merges: Vec<PreparedView>,
@@ -141,7 +143,7 @@ pub(super) struct SignedBody {
 pub(super) struct SubmittedView {
     transaction: String,
     batch: u64,
-    /// The settlements that the transaction paid, issued, proposed, settled or rejected.
+    /// The payments, issuances and trades that the transaction created or updated.
     settlements: Vec<SettlementView>,
 }
 

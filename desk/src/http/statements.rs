@@ -19,10 +19,10 @@ const MOVEMENTS_MAX: usize = 100_000;
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(super) struct StatementQuery {
-    /// The first day, such as `2026-12-24`, or a time such as `2026-12-24T09:00:00+01:00`. Without an offset, it is in the
-    /// desk's time zone. The default is the ledger's beginning.
+    /// The start of the statement period: a date such as `2026-12-24`, or a time such as `2026-12-24T09:00:00+01:00`.
+    /// Without an offset, the desk's time zone applies. The default is the start of the ledger.
     from: Option<String>,
-    /// The last day (inclusive), or the end time (exclusive). The default is now.
+    /// The end of the statement period: a date (inclusive) or a time (exclusive). The default is now.
     to: Option<String>,
     /// Return only the balances at this time, or at the end of this date. Cannot be combined with `from` or `to`.
     at: Option<String>,
@@ -35,7 +35,8 @@ pub(super) struct StatementQuery {
     /// A page token that continues a statement with the same id and the next page number. The previous page's `Link`
     /// header contains the full URL.
     page: Option<String>,
-    /// Whether to shorten a period that begins or ends in a gap, instead of getting error 308.
+    /// Whether to shorten the period, instead of returning error 308, if its start or end falls in history that the
+    /// ledger pruned before the desk read it.
     #[serde(default)]
     skip_gaps: bool,
 }

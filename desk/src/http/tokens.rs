@@ -1,4 +1,4 @@
-//! The administration of tokens.
+//! Handlers that list, create and revoke access tokens.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,8 +28,8 @@ pub(crate) struct TokenView {
     /// The parties that the token may act for. If omitted, it may act for all parties.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) parties: Option<Vec<String>>,
-    /// Whether the token is party-scoped, so that it sees only the activity of `parties`. Set this for every
-    /// participant of a venue, because the token otherwise sees all parties.
+    /// Whether the token is party-scoped, so that it sees only the activity of `parties`. Set this on each
+    /// participant's token when several firms share the desk, because a token otherwise sees all parties.
     #[serde(default, deserialize_with = "rest::null_as_default", skip_serializing_if = "std::ops::Not::not")]
     #[schema(nullable)]
     pub(crate) confined: bool,
@@ -141,7 +141,7 @@ pub(super) async fn revoke_token(
     principal.0.log_change("revocation", &name)?;
     let revoke = move |desk: &Desk| {
         desk.tokens.revoke(&name.to_ascii_lowercase())?;
-        // The token is already revoked, so a failure to end its sessions is only logged.
+        // End the revoked token's web UI sessions. A failure is only logged, because the token is already unusable.
         drop(desk.sessions.end(&[], desk.engine.client().now()));
         Ok(())
     };

@@ -1,4 +1,5 @@
-//! Statement ids, and the page tokens that continue a statement under the same id.
+//! Pagination of account statements. A page token carries the statement's id and page number, so that all pages share
+//! one id.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,7 +8,7 @@ use desk_engine::Statement;
 use ledger::LogTime;
 use ledger::identifier::canonical_bytes;
 
-/// ISO 20022 limits the length of a statement id and the number of pages.
+/// The maximum length of a statement id, as defined by ISO 20022. The standard also sets the page limit, `PAGES_MAX`.
 const ID_CHARACTERS_MAX: usize = 35;
 const PAGES_MAX: u32 = 99_999;
 

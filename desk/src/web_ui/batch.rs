@@ -26,10 +26,11 @@ use crate::desk::Desk;
 
 /// The maximum number of transactions listed in the table.
 const ROWS_MAX: usize = 100;
-/// The maximum number of levels drawn in the dependency graph. Within a level, conflicting transactions come first.
+/// The maximum number of levels (columns) drawn in a batch's transaction dependency graph. Within a level, conflicting
+/// transactions come first.
 const LEVELS_MAX: usize = 40;
 const LEVEL_ROWS_MAX: usize = 16;
-/// Distances in the graph, in pixels.
+/// The horizontal distance between the columns of the transaction dependency graph, in pixels.
 const LEVEL_WIDTH: usize = 84;
 const ROW_HEIGHT: usize = 36;
 const RADIUS: usize = 14;

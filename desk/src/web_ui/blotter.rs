@@ -31,7 +31,8 @@ const ROWS_PER_PAGE: usize = 30;
 const JOURNAL_READS_MAX: usize = 10;
 /// The number of open proposals shown at the top of the blotter.
 const OPEN_PROPOSAL_ROWS: usize = 5;
-/// The number of most recent journal gaps reported below the list.
+/// The maximum number of notices about missing journal batches that the blotter shows below its list. The most recent
+/// notices are shown.
 const GAPS_MAX: usize = 3;
 const STATUSES: [SettlementStatus; 6] = [
     SettlementStatus::Open,
@@ -136,7 +137,8 @@ async fn search(
         page.records.extend(older.records);
         (page.next, reads) = (older.next, reads + 1);
     }
-    // Exact references are indexed, so an exact match appears on the first screen however old it is.
+    // Also look up the exact reference in the journal's index, so that an exact match appears on the first page however
+    // old it is.
     let exact = desk.engine.lookup().parse_filter(&filter.visibility, None, None, reference.map(str::to_owned));
     if let Some(exact) = exact.ok().and_then(|exact| exact.reference).filter(|_| after.is_none()) {
         let filter = SettlementFilter { reference: Some(exact), reference_part: None, ..filter };
@@ -210,7 +212,8 @@ async fn render_results(ui_request: &UiRequest, page: &ReadPage, query: &FormVal
     })
 }
 
-/// Renders the ledger's retained record of a reference that is missing from the journal.
+/// Looks up the searched reference on the ledger and renders its settlement. This is used when the settlement may be in
+/// batches that are missing from the desk's journal.
 async fn render_retained_reference(
     ui_request: &UiRequest,
     query: &FormValues,

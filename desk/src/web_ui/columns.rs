@@ -5,7 +5,7 @@ use trades::{ColumnMeaning, FileQuestion, ReadingReport};
 
 use super::components::sentence;
 
-/// The saved mappings that a user can choose, and whether the user may save another.
+/// The saved column mappings that a user can apply to a trade file, and whether the user may save a new mapping.
 #[derive(Debug, Clone)]
 pub(super) struct MappingChoices {
     /// The names of the saved mappings.

@@ -41,7 +41,7 @@ pub(super) fn short_id(identifier: impl Display) -> Markup {
     html! { code title=(text) { (text.get(..SHORT_ID_CHARACTERS).unwrap_or(&text)) "…" } }
 }
 
-/// The time of day in UTC, with the date unless it is today.
+/// Renders `time` as the time of day in UTC, preceded by the date unless the date is today.
 pub(super) fn time(time: LogTime, now: LogTime) -> Markup {
     let (text, now) = (time_text(time), time_text(now));
     let (date, clock) = text.split_once('T').unwrap_or_default();
@@ -81,7 +81,8 @@ pub(super) fn unavailable_notice(cause: &Problem) -> Markup {
     html! { p .empty { (sentence(&cause.message)) } }
 }
 
-/// A name for a download that is safe in a header and in a shell.
+/// Converts `text` to the stem of a download's file name, replacing characters that are unsafe in an HTTP header or a
+/// shell.
 pub(crate) fn file_stem(text: &str) -> String {
     let plain: String =
         text.chars().map(|character| if character.is_ascii_alphanumeric() { character } else { '-' }).collect();
@@ -140,7 +141,7 @@ pub(super) fn legs_markup(desk: &Desk, decimals: &AssetDecimals, legs: &[Leg], l
     }
 }
 
-/// Warnings that a reference may have settled before.
+/// Renders each of `texts` as a "Possible duplicate" alert, which warns that a reference may already have settled.
 pub(super) fn warnings(texts: &[String]) -> Markup {
     html! { @for text in texts { div .problem.warning role="alert" { strong { "Possible duplicate" } span { bdi { (text) } } } } }
 }

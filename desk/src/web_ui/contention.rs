@@ -15,9 +15,11 @@ const ROWS_MAX: usize = 12;
 const COLUMNS_MAX: usize = 8;
 /// The number of colour intensities in the heat map.
 const SHADES: usize = 4;
-/// The `serial` strategy is recommended for up to this many losing transactions per position.
+/// The highest number of lost conflicts over one position for which the heat map recommends the `serial` contention
+/// strategy.
 const SERIAL_CONTENDERS_MAX: usize = 2;
-/// The number of competing payments that fit into one transaction with `batching:50`.
+/// The highest number of lost conflicts over one position for which the heat map recommends the `batching:50`
+/// contention strategy. That strategy combines up to 50 payments in one transaction.
 const BATCHING_CONTENDERS_MAX: usize = 50;
 
 pub(super) fn heat_map(desk: &Desk, races: &[LostRace]) -> Markup {

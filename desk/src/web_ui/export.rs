@@ -64,7 +64,7 @@ pub(super) async fn download(
     Err(Problem::bad_request("from", reason).into())
 }
 
-/// Writes one row for a payment or a two-leg swap, and one row per leg for other terms.
+/// Writes a settlement to the CSV table: one row for a payment or a two-leg swap, and otherwise one row per leg.
 fn add_rows(desk: &Desk, decimals: &AssetDecimals, table: &mut CsvWriter, record: &SettlementRecord) {
     let book = desk.engine.names().book();
     let rows: Vec<(&Leg, Option<&Leg>)> = match record.legs.as_slice() {

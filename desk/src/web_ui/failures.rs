@@ -17,7 +17,7 @@ use crate::period::{period_end, period_start};
 use crate::tokens::TokenRight;
 
 const ROWS_PER_PAGE: usize = 30;
-/// The number of failures, and separately of files, listed on the Today screen.
+/// The maximum number of rows in each of the Today screen's lists of failed instructions and files with problems.
 const ATTENTION_ROWS: usize = 5;
 
 pub(super) async fn show(
@@ -33,7 +33,8 @@ pub(super) async fn dismiss(ui_request: UiRequest, PathParameter(id): PathParame
     Ok(Redirect::to("/failures"))
 }
 
-/// The newest open failures and the files that need attention or an approval, as one card. `None` if there are none.
+/// Renders a card that lists the newest unresolved failures and the files that have problems or await approval. Returns
+/// `None` if there is nothing to list.
 pub(super) async fn attention_card(ui_request: &UiRequest) -> Result<Option<Markup>, Problem> {
     let store = &ui_request.desk.results;
     let open = FailureFilter {

@@ -24,7 +24,8 @@ use crate::tokens::TokenRight;
 use crate::uploads::{NAME_CHARACTERS_MAX, RunOutcome, SHOWN_LINES_MAX, UPLOADS_MAX, Upload, UploadRun};
 
 const LISTED_FILES: usize = 30;
-/// The maximum number of totals shown on a screen. Totals with a shortfall come first.
+/// The maximum number of per-party, per-asset totals shown in a trade file's preview. Totals with a shortfall come
+/// first.
 const SHOWN_SUMS_MAX: usize = 100;
 const EXAMPLE_FILE: &str =
     "reference,buyer,seller,quantity,security,amount,currency\nT-1001,alice,bob,5,BOND,502.50,USD";
@@ -136,7 +137,8 @@ pub(super) async fn handle_action(
     };
     let mut options = FileOptions { dry_run: values.get("action") != Some("settle"), ..before };
     for (field, value) in values.non_empty().filter(|_| values.get("action") != Some("forget")) {
-        // several questions may be about columns, and each has a field of its own
+        // Strip the suffix from field names such as `columns-2`. Each question about a column has its own form field,
+        // but they all set the same option.
         let option = field.split('-').next().unwrap_or_default();
         if !matches!(option, "action" | "save_mapping") {
             options.set_option(option, value)?;
@@ -259,7 +261,8 @@ fn next_step(run: &UploadRun, path: &str, choices: &MappingChoices) -> Markup {
         @if matches!(run.outcome, Some(RunOutcome::Completed { .. })) && run.options.dry_run { (consequence(run)) }
         @match &run.outcome {
             None => .actions {
-                // Hide Stop during a dry run, because the Settle button could replace it just as the user clicks.
+                // Hide the Stop button during a dry run, because the Settle button could replace it just as the user
+                // clicks.
                 @if !run.options.dry_run { button name="action" value="stop" { "Stop" } }
                 span .hint { @if run.lines.is_none() { "Reading the file…" } @else { "Processing continues if you leave this page." } }
             },
@@ -309,7 +312,7 @@ fn consequence(run: &UploadRun) -> Markup {
     }
 }
 
-/// Renders the button that repeats the dry run with queueing toggled.
+/// Renders the button that switches the file between queued and immediate settlement, and then repeats the dry run.
 fn queueing_toggle(run: &UploadRun) -> Markup {
     html! {
         button #keep name="keep" value=(!run.options.should_queue) formnovalidate {

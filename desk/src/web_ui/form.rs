@@ -12,7 +12,7 @@ use serde::Deserialize;
 use super::components::{problem, sentence};
 use crate::desk::Desk;
 
-/// The largest form, in bytes. It has to hold a transaction in hexadecimal.
+/// The maximum size of a submitted form, in bytes. It must be large enough for a transaction in hexadecimal.
 const FORM_BYTES_MAX: usize = 1024 * 1024;
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -50,7 +50,7 @@ impl FormValues {
         self.0.contains_key(name)
     }
 
-    /// All names and values, as they were sent.
+    /// Returns the name and untrimmed value of every submitted field, including empty fields.
     pub(super) fn all(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
     }
@@ -132,7 +132,7 @@ impl FilledForm {
         self.labelled(name, label, hint, &input)
     }
 
-    /// A field for several lines.
+    /// Renders a labelled multi-line text field.
     pub(super) fn text_area(&self, name: &str, label: &str, hint: &str) -> Markup {
         let area = html! {
             textarea id=(name) name=(name) rows="3" spellcheck="false" aria-invalid=[self.error_of(name).map(|_| "true")]
@@ -151,7 +151,7 @@ impl FilledForm {
         self.labelled(name, label, "", &select)
     }
 
-    /// A text field whose id differs from its name, because the screen has that name twice.
+    /// Renders a labelled text field with an explicit element id, for screens on which two fields have the same name.
     pub(super) fn field_with_id(&self, id: &str, name: &str, label: &str, hint: &str) -> Markup {
         html! { .field { label for=(id) { (label) } (self.input(id, name, None)) (self.hint(id, name, hint)) } }
     }

@@ -1,4 +1,4 @@
-//! The form for a new swap, payment or issue, and how every form becomes an instruction.
+//! The form for a new swap, payment or issuance, and the conversion of submitted forms to instructions.
 
 use axum::response::{IntoResponse, Redirect, Response};
 use desk_engine::{Instruction, InstructionAction};
@@ -57,7 +57,7 @@ pub(super) async fn show_review(
     ui_request.principal.token.require_right(TokenRight::Settle)?;
     let instruction = parse_instruction(values)?;
     if is_signed_externally(ui_request, &instruction)? {
-        // The signing screen also serves as the review.
+        // Go directly to the signing screen, which already lets the user review the instruction.
         return execute(ui_request, values).await;
     }
     let (button, consequence) = match instruction.action {
@@ -116,7 +116,8 @@ pub(super) async fn execute(ui_request: &UiRequest, values: &FormValues) -> Resu
         Some(position) => !desk.engine.journal().history_of(position).await.is_ok_and(|events| events.is_empty()),
         None => true,
     };
-    // A repeated settlement that is not in the journal has no screen, so redirect to a blotter search.
+    // Prepare a blotter search as the fallback redirect. It is used if the instruction repeated a settlement that is
+    // not in the journal, because that settlement has no screen of its own.
     let search = FormValues::default().with("party", values.required("party")?);
     let search = search.with("reference", values.get("reference").unwrap_or_default());
     let path = if is_in_journal {
@@ -131,7 +132,7 @@ pub(super) fn parse_instruction(values: &FormValues) -> Result<Instruction, Prob
     let mut fields = Map::new();
     values.required("party")?;
     for name in FIELDS.into_iter().chain(["action", "terms"]) {
-        // Proposals and swaps share a form, but only proposals expire.
+        // Ignore `expires_in` for a swap. Proposals and swaps share a form, but only proposals expire.
         let is_unused = name == "expires_in" && values.get("action") == Some("swap");
         let Some(value) = values.get(name).filter(|_| !is_unused) else { continue };
         let value =
@@ -197,7 +198,8 @@ fn render_form(ui_request: &UiRequest, form: &FilledForm) -> Response {
                 @if !is_swap { input type="hidden" name="action" value=(action); }
                 .two {
                     (form.dropdown("party", if is_issue { "Issuer" } else { "Party" }, &party_options))
-                    // a field that may stay empty comes first, so that Enter after the amount does not skip it
+                    // Place the optional recipient before the amount, so that pressing Enter after the amount does not
+                    // skip the recipient.
                     @if is_issue {
                         (form.field("counterparty", "To", "Leave empty to credit the issuer.", Some("parties")))
                         (form.amount("deliver", "Issues"))

@@ -7,8 +7,8 @@ use super::components::problem;
 use crate::desk::Desk;
 use crate::tokens::{AccessToken, TokenRight};
 
-/// The maximum number of signing policy banners, since more would hide the content. `GET /v1/parties` returns all
-/// warnings.
+/// The maximum number of signing policy warnings shown as banners. More banners would hide the screen's content.
+/// `GET /v1/parties` returns all warnings.
 const POLICY_WARNINGS_MAX: usize = 5;
 
 const SECTIONS: [(&str, &str); 7] = [
@@ -104,7 +104,7 @@ fn unresponsive_nodes_banner(nodes: &[u64]) -> Markup {
     }
 }
 
-/// Renders the `<main>` element, which is the part of a screen that updates replace.
+/// Renders the `<main>` element, which the browser replaces on each automatic update of the screen.
 pub(super) fn main_element(desk: &Desk, token: &AccessToken, screen: &Screen) -> Markup {
     html! {
         main #main data-updates[screen.auto_updates] {

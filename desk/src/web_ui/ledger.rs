@@ -16,7 +16,7 @@ use super::contention::heat_map;
 use super::layout::Screen;
 use super::request::{UiRequest, with_part_timeout};
 
-/// The seconds over which the present rate is averaged.
+/// The number of seconds over which the displayed throughput and latency are calculated.
 const RATE_WINDOW_SECONDS: u8 = 5;
 /// The height of a chart, in SVG user units.
 const CHART_HEIGHT: u64 = 100;

@@ -27,7 +27,7 @@ const ROWS_MAX: usize = 500;
 const EXAMPLE_ASSETS: [(&str, &str, &str, u8, &str); 2] =
     [("alice", "USD", "US dollar", 2, "100000000.00"), ("bob", "BOND", "4 % bond 2031", 0, "1000000")];
 
-/// The screen's forms, of which one may have been refused.
+/// The entered values and any error for each form on the Parties screen.
 #[derive(Debug, Clone, Default)]
 struct PartyForms {
     party: FilledForm,
@@ -41,7 +41,7 @@ pub(super) async fn show_token_error(ui_request: UiRequest, token: FilledForm) -
         .respond(token.status(), &render(ui_request.clone(), PartyForms { token, ..PartyForms::default() }).await?))
 }
 
-/// Shows the Parties screen. Query parameters refill a form when the user goes back from its review.
+/// Shows the Parties screen. Query parameters refill a form when the user returns from the confirmation screen.
 pub(super) async fn show(
     ui_request: UiRequest,
     QueryParameters(values): QueryParameters<FormValues>,

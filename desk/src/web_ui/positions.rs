@@ -50,7 +50,7 @@ async fn party_balances(desk: &Arc<Desk>, party: &Party) -> Result<Markup, Probl
             return Ok(html! { .holder { h3 { (party_markup(desk, party)) } p .hint { "Calculating balances…" } } });
         }
     };
-    // assets in the address book are preferred, so that unsolicited ones cannot displace them
+    // Select the assets in the address book first, so that unsolicited assets cannot push them off the list.
     let named: BTreeSet<_> = desk.engine.names().book().assets().collect();
     let mut shown: Vec<_> = assets.keys().copied().collect();
     shown.sort_by_key(|asset| !named.contains(asset));

@@ -20,12 +20,13 @@ use super::components::{file_stem, number, pluralise, sentence, settlement_path,
 use super::request::UiRequest;
 use crate::desk::Desk;
 
-/// The proofs of a settlement's transactions, checked against the desk's trust file, or else against the keys that the ledger names.
+/// The proofs of a settlement's transactions, with their verification results. Verification uses the desk's trust file
+/// or, if there is none, the keys that the ledger reports.
 #[derive(Debug)]
 pub(super) struct CheckedProofs {
     source: KeySource,
     transactions: Vec<CheckedTransaction>,
-    /// The events whose proofs were pruned before the desk had them.
+    /// The events whose proofs the ledger pruned before the desk fetched them.
     pruned_events: Vec<SettlementRecord>,
 }
 
@@ -137,7 +138,8 @@ impl CheckedProofs {
             .all(|it| it.proved.as_ref().is_ok_and(|proved| proved.provers.len() >= it.provers.required))
     }
 
-    /// Counts the other settlements that the proof's transactions disclose, and how many of them involve third parties.
+    /// Counts the unrelated settlements that sharing this proof would disclose, because they are in the same
+    /// transactions. Returns the total, and how many of them involve third parties.
     fn count_disclosed(&self, record: &SettlementRecord) -> (usize, usize) {
         let proved =
             self.transactions.iter().filter_map(|checked| checked.proved.as_ref().ok().zip(Some(&checked.proof)));
@@ -158,8 +160,8 @@ impl CheckedProofs {
     fn verify_command(&self, record: &SettlementRecord) -> String {
         let is_in_proof = |kind: &EventKind| self.pruned_events.iter().all(|missed| missed.event != *kind);
         let reference = record.references.iter().find(|(.., kind)| is_in_proof(kind)).map(|(_, it, _)| it.as_str());
-        // The command also accepts the normalised reference, and text copied from the web UI should have no invisible
-        // characters.
+        // Normalise the reference, so that a command copied from the web UI contains no invisible characters.
+        // `seriatim verify` also accepts the normalised form.
         let plain = reference.map(client::plain_text).filter(|it| !it.is_empty() && client::visible_text(it) == *it);
         let reference = plain.map(|it| format!(" --reference {}", shell_quote(&it))).unwrap_or_default();
         format!("seriatim verify proof {}{reference} --strict {}", file_name(record), self.source.trust_flag())

@@ -128,7 +128,7 @@ fn parse_request(values: &FormValues) -> Result<QueuedRequest, Problem> {
     })
 }
 
-/// Returns form values that copy an instruction's terms, without its reference and dates.
+/// Returns the form values for queueing a copy of an existing instruction. The reference and dates are not copied.
 pub(super) fn copy_form_values(view: &QueuedView) -> FormValues {
     let mut values = FormValues::default().with("action", view.action.name()).with("party", &view.party);
     for (name, text) in [("deliver", Some(&view.deliver)), ("receive", view.receive.as_ref())] {
@@ -140,7 +140,7 @@ pub(super) fn copy_form_values(view: &QueuedView) -> FormValues {
     values.with("counterparty", &view.counterparty).with("priority", &view.priority.to_string())
 }
 
-/// Returns the parties that the user may act for and whose keys the desk holds.
+/// Returns the options of the party dropdown. A party is listed if the user may act for it and the desk holds its key.
 pub(super) fn party_options(ui_request: &UiRequest) -> Vec<(String, String)> {
     let names = ui_request.desk.engine.names();
     let parties = names.followed_by_name().into_iter();

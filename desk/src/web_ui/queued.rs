@@ -19,7 +19,7 @@ use crate::tokens::TokenRight;
 
 const NEAR_MATCHES_MAX: usize = 10;
 
-/// A button beside an instruction.
+/// An action button that the web UI shows next to a queued instruction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum QueuedButton {
     Approve,
@@ -125,7 +125,8 @@ fn describe_step(step: &QueuedStep) -> Markup {
     untrusted_text(&format!("{action}: {}", fields.iter().map(field).collect::<Vec<_>>().join(", ")))
 }
 
-/// The label for a history action. The API's values are fixed, because programs compare them.
+/// Returns the display text for an action in an instruction's history. The API's own wording cannot change, because
+/// clients depend on it.
 fn action_label(action: &str) -> String {
     match action {
         "kept it" => "queued it".to_owned(),
@@ -145,7 +146,8 @@ pub(super) fn badge(state: QueuedState) -> Markup {
     html! { span class={ "badge " (state.name()) } { (state.display_name()) } }
 }
 
-/// Renders the reason for an instruction's state as a sentence, without capitalising a leading name.
+/// Renders the reason for an instruction's state as a sentence. If the reason starts with a name, the name is not
+/// capitalised.
 pub(super) fn reason(view: &QueuedView) -> Markup {
     let is_plain = ["it ", "its ", "a ", "the "].iter().any(|word| view.reason.starts_with(word));
     with_grouped_amounts(&if is_plain {
@@ -155,7 +157,8 @@ pub(super) fn reason(view: &QueuedView) -> Markup {
     })
 }
 
-/// The counterparty's trades that nearly match, each with both values of the fields that differ.
+/// Renders the counterparty's trades that nearly match this instruction, showing both sides' values for each field that
+/// differs.
 pub(super) fn near_matches(view: &QueuedView, limit: usize) -> Markup {
     html! {
         @for near in view.near_matches.iter().take(limit) {

@@ -35,8 +35,8 @@ pub(super) const FIELDS: &[&str] = &[
     "priority",
 ];
 
-/// Shows the amendment form. Query parameters override the current values, so that going back from the review preserves
-/// edits.
+/// Shows the amendment form. Query parameters override the current values, so that edits are preserved when the user
+/// returns from the confirmation screen.
 pub(super) async fn show_amendment(
     ui_request: UiRequest,
     QueryParameters(query): QueryParameters<FormValues>,
@@ -73,7 +73,7 @@ async fn find_instruction(ui_request: &UiRequest, values: &FormValues) -> Result
     ui_request.desk.engine.instruction_service().get(&ui_request.visibility(), &queued::parse_name(values)?).await
 }
 
-/// The fields that an amendment may change, with their present values.
+/// Returns the name and current value of each field that an amendment may change.
 fn amendable_fields(view: &QueuedView) -> [(&'static str, String); 8] {
     let text = |value: &Option<String>| value.clone().unwrap_or_default();
     [

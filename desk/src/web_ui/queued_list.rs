@@ -32,7 +32,8 @@ async fn render(ui_request: UiRequest, query: FormValues) -> Result<Screen, Http
         Err(failure) if failure.kind == proto::ProblemKind::BadRequest => Err(HttpFailure::from(failure)),
         found => Ok(found?),
     };
-    // A partial screen with more results to come means that the search reached its scan limit.
+    // Update the results automatically only if the search is cheap. A partly filled page that has a next page means
+    // that the search reached its scan limit.
     let is_cheap = found.as_ref().is_ok_and(|page| page.next.is_none() || page.instructions.len() == ROWS_PER_PAGE);
     let body = html! {
         .heading {

@@ -23,12 +23,13 @@ use crate::tokens::TokenRight;
 
 /// The time limit for rendering a screen. The ledger client would otherwise retry for far longer than a user waits.
 const SCREEN_TIMEOUT: Duration = Duration::from_secs(6);
-/// How long one part of a screen waits before it reports that no node is responding.
+/// The time limit for loading the data for one part of a screen. On a timeout, that part reports that no node is
+/// responding.
 const PART_TIMEOUT: Duration = Duration::from_secs(2);
-/// The shortest pause between two updates.
+/// The minimum pause between two automatic updates of a screen.
 const UPDATE_PAUSE_MIN: Duration = Duration::from_millis(500);
-/// The pause between updates, as a multiple of the last update's rendering time, so that an open screen takes little
-/// capacity from instructions.
+/// The pause between screen updates, as a multiple of the last update's rendering time. The pause keeps open screens
+/// from slowing down the processing of instructions.
 const PAUSE_FACTOR: u32 = 4;
 const UPDATE_PAUSE_MAX: Duration = Duration::from_secs(3);
 /// How long an update stream stays open before the browser has to reconnect.
@@ -120,7 +121,7 @@ pub(super) async fn with_screen_timeout<T>(
     with_timeout(SCREEN_TIMEOUT, screen).await
 }
 
-/// Waits only briefly for a part of a screen that needs a node.
+/// Awaits the data for one part of a screen, and fails with "no node is responding" after `PART_TIMEOUT`.
 pub(super) async fn with_part_timeout<T, E: From<Problem>>(part: impl Future<Output = Result<T, E>>) -> Result<T, E> {
     with_timeout(PART_TIMEOUT, part).await
 }

@@ -1,7 +1,8 @@
 //! The confirmation screen, which describes what a submitted form will do. Nothing takes effect until the user
 //! confirms.
 //!
-//! A form is sent to `PATH/review`, which changes nothing. The review sends the same fields on to `PATH`.
+//! A form is posted to `PATH/review`, which only shows the confirmation screen. That screen then posts the same fields
+//! to `PATH`.
 
 use axum::http::StatusCode;
 use axum::response::Response;
@@ -46,11 +47,11 @@ impl Review<'_> {
     }
 }
 
-/// Renders a sentence from the engine with its amounts in groups of digits, so that an extra zero stands out.
+/// Renders a sentence with thousands separators in its amounts, so that an accidental extra zero is easy to notice.
 pub(super) fn with_grouped_amounts(sentence: &str) -> Markup {
     let sentence = visible_text(sentence);
     let words: Vec<&str> = sentence.split(' ').collect();
-    // Check the preceding word, because a party name can also consist of digits.
+    // Treat digits as an amount only after a word such as "pays", because a party name can also consist of digits.
     let is_amount = |index: usize| {
         index
             .checked_sub(1)

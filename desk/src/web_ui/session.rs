@@ -16,7 +16,7 @@ use crate::desk::Desk;
 use crate::http::guard::{BrowserSession, requester};
 use crate::sessions::SESSION_LIFETIME;
 
-/// The session that the request's cookie stands for.
+/// Returns the session identified by the request's cookie, or `None` if there is no valid session.
 pub(super) fn current_session(desk: &Desk, headers: &HeaderMap) -> Option<BrowserSession> {
     let now = desk.engine.client().now();
     session_secrets(headers).into_iter().find_map(|session_secret| {
@@ -38,13 +38,13 @@ fn cookie_name(headers: &HeaderMap) -> String {
     port.map_or_else(|| "seriatim".to_owned(), |port| format!("seriatim-{port}"))
 }
 
-/// Refuses a request that a browser has sent for another site, or for another port of this host.
+/// Refuses a cross-origin browser request, including a request that originates from another port of this host.
 pub(super) fn require_same_origin(headers: &HeaderMap) -> Result<(), Problem> {
     let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
     let is_same_origin = match (text("sec-fetch-site"), text("origin")) {
         (Some(site), _) => site == "same-origin",
         (None, Some(origin)) => origin.split_once("://").is_some_and(|(_, host)| Some(host) == text("host")),
-        // Without either header, the client is not a browser.
+        // Allow a request without `Sec-Fetch-Site` and `Origin` headers, because it does not come from a browser.
         (None, None) => true,
     };
     is_same_origin
@@ -112,7 +112,7 @@ pub(super) async fn sign_out(State(desk): State<Arc<Desk>>, request: Request) ->
     let Some(BrowserSession { token, .. }) = current_session(&desk, &headers) else { return Ok(response) };
     let (caller, now) = (requester(&desk, &request, Some(&token)), desk.engine.client().now());
     desk.run_blocking(move |desk| Ok(desk.sessions.end(&session_secrets(&headers), now)?)).await?;
-    // The session has already ended, so a failed write is only logged.
+    // Do not fail the sign-out if the access log cannot be written, because the session has already ended.
     drop(desk.access_log.write_request(&caller, "POST", "/sign-out", response.status().as_u16()));
     Ok(response)
 }

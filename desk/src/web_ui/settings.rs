@@ -52,12 +52,13 @@ const FIELD_LABELS: [(&str, &str); FIELDS.len()] = [
     ("Closed weekdays", "No queued instruction settles on these days. One per line, such as Saturday."),
     ("Holidays", "No queued instruction settles on these days. One per line, such as 2027-12-25."),
 ];
-/// Separates a name from its value. Names can contain neither this character nor the group separator.
+/// Separates a party or asset name from its value, as in `alice = 25.00 USD`. Names cannot contain this character or
+/// `GROUP_SEPARATOR`.
 const VALUE_SEPARATOR: char = '=';
 const GROUP_SEPARATOR: char = ';';
 
-/// Shows the settings form. Query parameters override the current values, so that going back from the review preserves
-/// edits.
+/// Shows the settings form. Query parameters override the current values, so that edits are preserved when the user
+/// returns from the confirmation screen.
 pub(super) async fn show(
     ui_request: UiRequest,
     QueryParameters(query): QueryParameters<FormValues>,

@@ -53,7 +53,8 @@ pub(super) async fn respond_to_proposal(
     }
 }
 
-/// Returns the values to submit, clearing the reference unless the action is an acceptance.
+/// Converts the form that accepts, rejects or withdraws a proposal to an instruction's fields. The reference is cleared
+/// unless the action is `accept`, because only an acceptance uses it.
 fn instruction_values(values: &FormValues) -> FormValues {
     if values.get("action") == Some("accept") { values.clone() } else { values.with("reference", "") }
 }

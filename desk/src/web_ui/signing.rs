@@ -24,7 +24,8 @@ pub(super) async fn request_signature(ui_request: &UiRequest, prepared: &Prepare
     .await
 }
 
-/// Asks for the signature of an instruction, or of the first merge that it needs.
+/// Shows the form for signing an instruction's transaction. If the party's positions must be merged first, shows the
+/// form for the first merge transaction instead.
 pub(super) async fn request_instruction_signature(
     ui_request: &UiRequest,
     prepared: &PreparedInstruction,

@@ -58,7 +58,8 @@ pub(super) async fn download(
 fn parse_request(ui_request: &UiRequest, query: &FormValues) -> Result<StatementRequest, Problem> {
     let desk = &ui_request.desk;
     let party = desk.engine.names().party("party", query.required("party")?)?;
-    // Forms percent-encode `+`, so a space here separates the date from the time and is not an offset's sign.
+    // Replace the space between the date and the time with `T`. Forms percent-encode `+`, so the space cannot be the
+    // decoded sign of a UTC offset.
     let time_parameter =
         |name| query.get(name).map(|text| text.replacen(' ', "T", usize::from(!text.contains(['T', 't']))));
     let from = time_parameter("from").map(|text| period_start(desk, "from", &text)).transpose()?;

@@ -100,7 +100,7 @@ async fn render_inputs_and_outputs(
     Ok([inputs.unwrap_or_else(|| note(no_inputs_label)), outputs.unwrap_or_else(|| note("nothing"))])
 }
 
-/// Derives one settlement's inputs and outputs within a transaction whose positions combine several settlements.
+/// Returns the inputs and outputs attributable to one settlement, for a transaction that combines several settlements.
 fn settlement_share(record: &SettlementRecord, inputs: &[Contract], outputs: &[Contract]) -> [Vec<Contract>; 2] {
     let allocations = |contracts: &[Contract]| -> Vec<Allocation> {
         let locked =
@@ -133,7 +133,7 @@ fn settlement_share(record: &SettlementRecord, inputs: &[Contract], outputs: &[C
     }
 }
 
-/// Renders a list of inputs or outputs, summed by owner and asset because strategies spread a balance over many
+/// Renders a list of inputs or outputs. They are summed by owner and asset, because a balance may be split across many
 /// positions.
 async fn render_contracts(desk: &Desk, contracts: Vec<&Contract>) -> Result<Option<Vec<Markup>>, Problem> {
     let mut sums = BTreeMap::<_, (Total, usize)>::new();
@@ -163,7 +163,7 @@ async fn render_contracts(desk: &Desk, contracts: Vec<&Contract>) -> Result<Opti
     Ok(Some(shown).filter(|shown| !shown.is_empty()))
 }
 
-/// Draws the curves that connect `count` rows of equal height to the event's box.
+/// Draws the timeline's curved lines that connect `count` input or output rows to their transaction's box.
 fn connector_curves(count: usize, is_inward: bool) -> Markup {
     html! {
         svg .fan viewBox={ "0 0 10 " (2 * count) } preserveAspectRatio="none" aria-hidden="true" {

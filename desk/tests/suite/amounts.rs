@@ -1,4 +1,4 @@
-//! Tests of assets that are given decimals, and of validity limits that change, while desks are running.
+//! Tests how running desks react when an asset's decimal places are defined or the transaction validity limit changes.
 
 use std::time::Duration;
 

@@ -71,7 +71,7 @@ impl TestDesk {
         })
     }
 
-    /// A desk at which Alice has 1000.00 USD, and Bob 50 BOND.
+    /// Opens a desk, creates the parties Alice and Bob, and issues 1000.00 USD to Alice and 50 BOND to Bob.
     pub(crate) async fn funded(ledger: &LocalLedger, directory: &Path) -> Self {
         let desk = Self::open(ledger, directory, "first").await;
         for (party, symbol, decimals, amount) in [("alice", "USD", 2, "1000 USD"), ("bob", "BOND", 0, "50 BOND")] {
@@ -140,7 +140,8 @@ impl TestDesk {
     }
 }
 
-/// The JSON of a response. Checks that every failure is a problem with its status.
+/// Parses a response body as JSON. Asserts that an error response is `application/problem+json` and repeats the HTTP
+/// status.
 pub(crate) async fn response_json(response: Response) -> Value {
     let (parts, body) = response.into_parts();
     let response_body: Value = serde_json::from_slice(&body.collect().await.unwrap().to_bytes()).unwrap_or_default();

@@ -1,5 +1,5 @@
-//! Tests of ledger restores and journal gaps. Readers receive each event once or an error, ended proposals do not stay
-//! open, and proofs survive pruning.
+//! Tests of ledger restores and of gaps in the desk's journal. A reader must receive each event exactly once or get an
+//! error, a closed proposal must not be shown as open, and proofs must survive pruning.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -41,12 +41,14 @@ pub(crate) async fn restore_ledger(from: &LocalLedger, batches: u64, incarnation
     new
 }
 
-/// Commits transactions for an unrelated party, then prunes all history but the last.
+/// Commits the given number of transactions for an unrelated party, then prunes the ledger's history up to its latest
+/// batch.
 pub(crate) async fn prune(ledger: &LocalLedger, transactions: usize) {
     prune_after_catch_up(ledger, transactions, &[]).await;
 }
 
-/// Commits unrelated transactions and prunes the history, after `desks` have read it.
+/// Commits unrelated transactions, waits until `desks` have caught up with the ledger, and then prunes the ledger's
+/// history.
 async fn prune_after_catch_up(ledger: &LocalLedger, transactions: usize, desks: &[&TestDesk]) {
     let (client, key) = (ledger.client(), Key::from_seed([9; 32]));
     for _ in 0..transactions {
@@ -55,7 +57,7 @@ async fn prune_after_catch_up(ledger: &LocalLedger, transactions: usize, desks: 
         assert!(client.submit(&issue.prepare().unwrap().sign(&key).unwrap().finish().unwrap()).await.is_committed());
     }
     for desk in desks {
-        // a look-up that finds nothing waits for the journal
+        // Look up an unknown reference, which makes the desk wait until its journal has caught up with the ledger.
         assert_eq!(desk.get("settlements/none").await["code"], 306);
     }
     ledger.prune_history();
@@ -69,7 +71,7 @@ async fn stream_after(desk: &TestDesk, position: &str) -> Response {
     desk.send("GET", "events", &[("last-event-id", position)], ()).await
 }
 
-/// The references of the next events of a stream that has just been opened.
+/// Reads `count` events from a newly opened stream, after its initial empty event, and returns their references.
 async fn references(mut stream: Response, count: usize) -> Vec<String> {
     assert_eq!(stream.status(), 200);
     strings_at(

@@ -166,7 +166,7 @@ fn a_line_that_cannot_be_read_says_that_its_proposal_stays_open() {
             let report = line_reports(&alice, "", &file).await[0].take();
             assert!(report["status"] == "failed" && report.to_string().contains("stays open"), "{report}");
         }
-        // a hold needs no date
+        // A row can put a trade on hold even if its settlement date is invalid.
         assert_eq!(line_results(&alice, "", &purchases_csv([1], "on hold", "TBD")).await, ["not due"]);
         assert_eq!(alice.get("settlements/T-1").await["status"], "withdrawn");
     });

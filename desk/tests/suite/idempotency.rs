@@ -46,7 +46,8 @@ fn desks_that_get_the_same_instructions_at_once_settle_each_once() {
     });
 }
 
-/// Lets a desk crash while a payment is in its outbox, and has not reached the ledger. Returns the transaction.
+/// Crashes a desk while a payment is in its outbox but has not yet reached the ledger. Returns the payment's
+/// transaction.
 pub(crate) fn crash_while_paying(ledger: &LocalLedger, directory: &Path) -> client::SignedTransaction {
     crash_during(ledger, directory, pay("crash", "10 USD"))
 }
@@ -105,7 +106,8 @@ fn a_desk_stops_on_a_ledger_that_is_missing_its_reported_settlements() {
     run_process(async {
         TestDesk::funded(&LocalLedger::new("desk"), directory.path()).await.settle(pay("P", "1 USD")).await
     });
-    // A different ledger with the same name, which is first shorter than the journal and then longer.
+    // Use a different ledger with the same name. Its history is shorter than the desk's journal in the first iteration,
+    // and longer in the second.
     let other = LocalLedger::new("desk");
     for _ in 0..2 {
         run_process(async {

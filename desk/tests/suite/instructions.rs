@@ -1,4 +1,4 @@
-//! Tests of each immediate instruction and of the errors for invalid instructions.
+//! Tests of each kind of instruction that is executed without being queued, and of the errors for invalid instructions.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Tests of unrecognised columns, saved mappings and workbooks.
+//! Tests of trade files with unrecognised columns, of saved column mappings, and of spreadsheet workbooks.
 
 use std::time::Duration;
 
@@ -148,7 +148,7 @@ fn a_reference_does_not_settle_again_without_its_leading_zeros() {
     });
 }
 
-/// Follows a file's screen updates until they contain `expected`, and returns the markup received.
+/// Reads the web UI's update stream for an uploaded file until it contains `expected`, and returns the HTML received.
 async fn wait_for_screen(desk: &TestDesk, path: &str, cookie: &str, expected: &str) -> String {
     let updates = request_ui(desk, path, &[("cookie", cookie), ("accept", "text/event-stream")], None).await;
     let (mut updates, mut seen) = (updates.into_body().into_data_stream(), String::new());

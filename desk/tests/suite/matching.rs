@@ -24,7 +24,7 @@ pub(crate) fn sell(reference: &str, changes: Value) -> Value {
     with_fields(&buy(reference, side), changes)
 }
 
-/// A desk with the key of one party.
+/// Opens the named desk with a key directory and an address book that belong only to `party`.
 async fn single_party_desk(ledger: &LocalLedger, directory: &Path, party: &str, name: &str) -> TestDesk {
     let keys = Arc::new(KeyDirectory(directory.join(party).join("keys")));
     let options =
@@ -32,7 +32,7 @@ async fn single_party_desk(ledger: &LocalLedger, directory: &Path, party: &str, 
     TestDesk::open_with_options(ledger, options).await.unwrap()
 }
 
-/// Alice's desk and Bob's, each with only its own key.
+/// Opens one desk for Alice and one for Bob, and funds both parties. Each desk has only its own party's key.
 pub(crate) async fn two_desks(ledger: &LocalLedger, directory: &Path) -> [TestDesk; 2] {
     let mut desks = Vec::new();
     for name in ["alice", "bob"] {

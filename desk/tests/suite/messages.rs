@@ -14,7 +14,8 @@ const BUYER_MESSAGE: &str = include_str!("../cases/hold-3-buyer.xml");
 const CANCELLATION_FILE: &str = include_str!("../cases/cancel-ignored.xml");
 const ISIN: &str = "DE0001102580";
 
-/// Runs a test in which Bob and firma have 100 of the security each, and Alice and firmb 5000.00 EUR.
+/// Runs a test in which the parties `bob` and `firma` each own 100 units of the test security, and `alice` and `firmb`
+/// each own 5000.00 EUR.
 pub(crate) fn with_market(test: impl AsyncFnOnce(TestDesk, &LocalLedger, &Path)) {
     with_desk(async |desk, ledger, directory| {
         let mut addresses = String::new();
@@ -240,7 +241,8 @@ fn two_desks_that_get_an_instruction_at_once_propose_it_once() {
 #[test]
 fn a_message_executed_under_its_common_id_alone_is_not_executed_again() {
     with_market(async |desk, _, _| {
-        // Execute these messages as an earlier release did, under their common id alone.
+        // Execute the instructions as an earlier release did, with the common trade id (`CmonId`) as their only
+        // reference.
         let ten = format!("10 {ISIN}");
         let paid = json!({ "action": "pay", "reference": "FREE-1", "party": "firma", "counterparty": "firmb", "deliver": ten });
         desk.settle(paid).await;

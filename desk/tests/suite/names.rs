@@ -23,7 +23,7 @@ fn field_contains(response: &Value, field: &str, expected: &str) -> bool {
     response[field].as_str().is_some_and(|text| text.contains(expected))
 }
 
-/// Runs a funded desk, and stops it. Returns Alice's address.
+/// Populates `directory` by starting a desk, funding Alice and Bob, and stopping the desk. Returns Alice's address.
 fn stopped_desk(ledger: &LocalLedger, directory: &Path) -> String {
     run_process(async {
         party(&TestDesk::funded(ledger, directory).await, "alice").await["address"].as_str().unwrap().into()

@@ -297,7 +297,7 @@ fn with_scoped_tokens_netting_is_bilateral_or_within_a_netting_group() {
         desk.post_ok("settings", json!({ "netting_groups": [["carol", "dave", "erin"]] })).await;
         until_netted(&desk, &["secret-1", "secret-2", "secret-3"]).await;
 
-        // Carol is not a party to the second payment.
+        // Carol's token can read her own payment, but not the second payment, to which she is not a party.
         let own = carol.get("settlements/secret-1").await;
         assert_eq!(carol.get("settlements/secret-2?party=dave").await["status"], 404);
         let (status, markup) =

@@ -15,7 +15,7 @@ fn with_multi_threaded_desk(test: impl AsyncFnOnce(TestDesk)) {
     runtime.block_on(Box::pin(async { test(TestDesk::funded(&ledger, directory.path()).await).await }));
 }
 
-/// The status of each settlement, or the name of its problem.
+/// Returns the settlement status of each result in a bulk response, or the error name if the instruction failed.
 fn outcomes(results: &Value) -> Vec<String> {
     let outcomes = strings_at(results, "/settlement/status").into_iter().zip(strings_at(results, "/problem/name"));
     outcomes.map(|(status, problem)| status + &problem).collect()

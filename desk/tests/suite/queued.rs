@@ -12,12 +12,13 @@ impl TestDesk {
         self.post_ok("instructions", instruction).await
     }
 
-    /// Applies a change to a queued instruction. `path` has the reference and the change, such as `K-1/hold`.
+    /// Applies an action to a queued instruction. `path` consists of the instruction's reference and the action, such
+    /// as `K-1/hold`.
     pub(crate) async fn change_instruction(&self, path: &str) -> Value {
         crate::fixture::response_json(self.send("POST", &format!("instructions/{path}"), &[], ()).await).await
     }
 
-    /// Waits until a queued instruction is in this state.
+    /// Waits until the queued instruction with `reference` reaches `state`, and returns the instruction.
     pub(crate) async fn until_state(&self, reference: &str, state: &str) -> Value {
         loop {
             let queued = self.get(&format!("instructions/{reference}")).await;
@@ -44,7 +45,7 @@ impl TestDesk {
     }
 }
 
-/// The western and eastern zones are 26 hours apart, so their dates always differ.
+/// A time zone that is 26 hours behind `EASTERN_ZONE`, so the dates in the two zones always differ.
 const WESTERN_ZONE: &str = "Etc/GMT+12";
 const EASTERN_ZONE: &str = "Etc/GMT-14";
 

@@ -1,5 +1,5 @@
-//! Tests of queued files, whose lines wait, match, are changed by later files, and need approval if their totals are
-//! large.
+//! Tests of queued trade files: how their lines wait and match, how later files change them, and how large totals are
+//! approved.
 
 use client::testkit::LocalLedger;
 use serde_json::{Value, json};
@@ -55,7 +55,7 @@ async fn approve(desk: &TestDesk, id: &str, query: &str) -> Value {
 #[test]
 fn a_line_dated_later_outlives_a_restart_and_settles_on_its_day() {
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
-    // the dates of these two zones always differ
+    // Change the business date by switching between two time zones whose dates always differ.
     let set_time_zone = async |desk: &TestDesk, zone: &str| {
         desk.post_ok("settings", json!({ "time_zone": zone })).await;
         desk.get("day").await["date"].as_str().unwrap().to_owned()
@@ -154,7 +154,8 @@ fn rows_of_two_firms_match_under_their_own_references() {
         let header = "ref,party,side,counterparty,qty,symbol,amount,ccy\n";
         let (bought, sold) = ("A-1,alice,buy,bob,5,BOND,100.00,USD\n", "B-9,bob,sell,alice,5,BOND,100.00,USD\n");
         assert_eq!(line_results(&desk, QUEUE_QUERY, &format!("{header}{bought}")).await, ["unmatched"]);
-        // Without `keep` the row would act for both parties, but it is already queued as one side of the trade.
+        // Without the `keep` (queue) option, the row would normally settle for both parties. It stays unmatched here
+        // because it is already queued as one side of the trade.
         assert_eq!(line_results(&desk, "", &format!("{header}{bought}")).await, ["unmatched"]);
         let near = line_reports(
             &desk,

@@ -12,8 +12,8 @@ use crate::fixture::{TestDesk, accept, pay, propose, response_json, strings_at, 
 
 const BIDI_OVERRIDE_REFERENCE: &str = "INV-\u{202e}1234-X";
 
-/// Opens Alice's account through the SDK, which, like earlier desk releases, stores any reference that the ledger
-/// accepts.
+/// Opens Alice's account through the SDK, and returns it with the two legs of a swap. Like earlier desk releases, the
+/// SDK stores `reference` without normalising it.
 async fn alice_account(ledger: &LocalLedger, directory: &Path, reference: &str) -> (Account, [Leg; 2]) {
     let [alice, bob] = ["alice", "bob"].map(|name| Key::load(&directory.join(format!("keys/{name}.key"))).unwrap());
     let leg = |payer: &Key, receiver: &Key, symbol: &str, units| Leg {
@@ -89,7 +89,7 @@ fn a_reference_stored_in_another_spelling_does_not_settle_again() {
             assert_eq!(desk.error_code(pay(alike, "1.00 USD")).await, 419);
             assert_eq!(get_settlement(&desk, alike).await["reference"], "INV-2\u{a0}");
         }
-        // If both spellings are stored, each resolves to its own settlement.
+        // If the ledger has two spellings of a reference, each spelling resolves to its own settlement.
         store_payment(ledger, directory, "INV-2").await;
         store_payment(ledger, directory, "last\u{a0}").await;
         get_settlement(&desk, "last").await;

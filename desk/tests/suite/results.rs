@@ -190,7 +190,7 @@ fn a_scoped_token_sees_only_failures_and_files_from_its_own_scope() {
 fn a_results_database_from_a_later_release_is_refused() {
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
     run_process(async { drop(TestDesk::funded(&ledger, directory.path()).await) });
-    // SQLite stores `user_version` in these four bytes of the header.
+    // Raise the format version, which SQLite stores as `user_version` in bytes 60 to 63 of the file header.
     let path = directory.path().join("first/results.sqlite");
     let mut bytes = std::fs::read(&path).unwrap();
     assert_eq!(bytes[60..64], [0, 0, 0, 1]);

@@ -1,4 +1,4 @@
-//! Tokens and the access log.
+//! Tests of the access rights of desk tokens, and of the desk's access log.
 
 use client::testkit::LocalLedger;
 use serde_json::{Value, json};

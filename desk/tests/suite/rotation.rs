@@ -1,4 +1,4 @@
-//! A desk whose parties rotate their keys.
+//! Tests of a desk whose parties rotate their signing keys.
 
 use std::fs;
 use std::path::Path;
@@ -54,7 +54,8 @@ fn install_party_file(directory: &Path, file: &PartyFile) {
     file.save(&directory.join("keys/alice.party")).unwrap();
 }
 
-/// Rotates on a thread of its own, so that the desk sees the ledger and the party file change together.
+/// Rotates Alice's key and installs her new party file. The rotation runs on another thread while the desk's thread is
+/// blocked, so the desk sees both changes together.
 fn rotate(ledger: &LocalLedger, directory: &Path, key_file: &str) -> PartyFile {
     let rotation = || run_process(rotate_elsewhere(ledger, directory, key_file));
     let file = std::thread::scope(|scope| scope.spawn(rotation).join().unwrap());
@@ -130,7 +131,8 @@ fn a_fresh_desk_needs_the_marker_secret_and_then_honours_holds_and_cancellations
         let refused = fresh.post("settlements", pay("H", "1 USD")).await;
         assert!(refused["code"] == 418 && refused.to_string().contains("new-marker-secret"), "{refused}");
         fresh.settle(payment_from_bob("other", "1 BOND")).await;
-        // The first desk has its own copy of the marker secret.
+        // The first desk can still pay, because it has its own copy of the marker secret, which it needs to find holds
+        // and cancellations on the ledger.
         desk.settle(pay("P", "1 USD")).await;
 
         file.marker_secret = secret;
@@ -210,7 +212,7 @@ fn a_pending_recovery_is_reported_until_its_veto_and_all_changes_are_copied() {
         apply(ledger, status(ledger, party).await.set(policy).unwrap(), &[&alice, &rescuer]).await;
         let start = status(ledger, party).await.start_recovery(Policy::single(rescuer.public_key())).unwrap();
         apply(ledger, start, &[&rescuer]).await;
-        // the founding key is still a spend key
+        // The desk can still pay while the recovery is pending, because the signing policy lets the founding key spend.
         desk.settle(pay("P", "1 USD")).await;
         wait_until(async || warning(&desk).await.contains("policy veto")).await;
         for (path, text) in [
@@ -346,7 +348,7 @@ fn a_desk_starts_although_a_private_ledger_withholds_an_outcome() {
             let file = rotate_elsewhere(&ledger, root, "keys/new.key").await;
             ledger.require_credentials(&[]);
             ledger.clock().advance(Duration::from_secs(600));
-            // the resubmission does not reveal the outcome either
+            // Refuse all submissions, so that the desk cannot learn the outcome by resubmitting the transaction.
             node.plan(vec![Mishap::Refuse(Problem::new(ProblemKind::Forbidden, "retired keys")); 10_000]);
             node.release_submissions();
             let desk = TestDesk::open_with_node(&ledger, node, options(root, "serial")).await.unwrap();
@@ -424,7 +426,8 @@ fn a_rollback_is_reported_until_the_replaced_change_is_discarded() {
     });
     ledger.restore(&backup);
     run_process(async {
-        // the desk's key can still spend, but so can the revoked one
+        // Set a different policy on the restored ledger, which lets both the desk's new key and the previously revoked
+        // key spend.
         let (old, new) = (Key::load(&root.join("keys/alice.key")).unwrap(), file.keys[0].open().unwrap());
         let mut policy = Policy::single(old.public_key());
         policy.spend = Quorum::new(1, [old.public_key(), new.public_key()]);

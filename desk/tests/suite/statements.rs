@@ -88,7 +88,7 @@ fn every_movement_is_listed_with_its_kind_even_without_a_reference() {
                 .is_committed()
         );
         let mut alice_movements = movements(&desk, "alice").await;
-        // the order of a swap's legs follows the parties' keys
+        // Sort each swap's two movements, because their order depends on the parties' keys.
         alice_movements[4..6].sort();
         alice_movements[8..10].sort();
         assert_eq!(
@@ -376,7 +376,7 @@ fn a_file_of_a_later_format_is_refused() {
     run_process(async { drop(TestDesk::funded(&ledger, directory.path()).await) });
     let file = directory.path().join("first/movements.sqlite");
     let mut bytes = std::fs::read(&file).unwrap();
-    // the last byte of SQLite's `user_version`
+    // Raise the format version from 1 to 2 by changing the last byte of `user_version` in the SQLite header.
     assert_eq!(std::mem::replace(&mut bytes[63], 2), 1);
     std::fs::write(&file, bytes).unwrap();
     let refused: Option<DeskFault> =

@@ -1,5 +1,5 @@
-//! Tests of holds, cancellations and approvals across desks with the same keys. The day simulation also covers copied
-//! desks, restores and races.
+//! Tests of holds, cancellations and approvals across desks with the same keys. The test harness's settlement-day
+//! simulation also covers cloned desks, restores and races.
 
 use serde_json::{Value, json};
 

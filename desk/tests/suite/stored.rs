@@ -11,7 +11,8 @@ use crate::fixture::{TestDesk, pay, run_process, strings_at, with_fields};
 
 const DATABASE: &[u8] = include_bytes!("../cases/instructions-format-1/instructions.sqlite");
 const RESPONSES: &str = include_str!("../cases/instructions-format-1/responses.json");
-/// Old and new wording of the reasons, which are rendered when they are read. Stored history texts do not change.
+/// Pairs of old and new wording in an instruction's `reason` field. The desk renders this field on each read, whereas
+/// stored history entries retain their old wording.
 const REWORDED_REASONS: [(&str, &str); 5] = [
     ("a file of", "a file from"),
     ("has to approve", "must approve"),
@@ -43,7 +44,7 @@ fn instructions_of_format_1_open_with_their_holds_and_settings() {
             while desk.get(&path).await["local_only"] == true {}
             let reason = before["reason"].as_str().unwrap().to_owned();
             let reason = REWORDED_REASONS.iter().fold(reason, |text, (old, new)| text.replace(old, new));
-            // the advice after a backup has been reworded
+            // Do not compare the `reason` of the instruction held after a backup, because that text has been rewritten.
             let reason = if before["reference"] == "BACKUP" { Value::Null } else { json!(reason) };
             assert_same(desk.get(&path).await, &with_fields(before, json!({ "reason": reason })));
         }

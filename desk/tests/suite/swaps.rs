@@ -1,4 +1,4 @@
-//! Swaps in one transaction, for which the desk signs as both parties.
+//! Tests of single-transaction swaps, in which the desk signs for both parties.
 
 use client::testkit::{LocalLedger, Mishap};
 use desk::{DeskOptions, StrategyChoice};
@@ -14,7 +14,7 @@ fn swap_from_bob(reference: &str) -> Value {
     with_fields(&accept(reference), json!({ "action": "swap" }))
 }
 
-/// The number of a settlement's transactions.
+/// Returns the number of ledger transactions that the settlement with `reference` needed.
 async fn transaction_count(desk: &TestDesk, reference: &str) -> usize {
     let receipt = desk.get(&format!("settlements/{reference}/receipt")).await;
     assert_eq!(receipt["settlement"]["status"], "settled");

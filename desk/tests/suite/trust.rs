@@ -1,4 +1,4 @@
-//! A desk with a trust file.
+//! Tests that a desk verifies proofs against its trust file, and stops if the ledger forks.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -42,7 +42,7 @@ fn a_desk_checks_proofs_against_its_trust_file_and_stops_after_a_fork() {
             assert!(page.contains(part) && !page.contains("--node-key"), "{part}: {page}");
         }
 
-        // A fork: a ledger with the same name and key but a different history.
+        // Create a fork: a second ledger with the same name and node key but a different history.
         let fork = LocalLedger::new("desk");
         let bank = Account::open(&fork.client(), Key::from_seed([1; 32])).await.unwrap();
         for _ in 0..12 {

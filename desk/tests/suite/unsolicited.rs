@@ -8,7 +8,8 @@ use serde_json::json;
 use crate::fixture::{pay, propose, with_desk, with_fields};
 use crate::signing::sign_prepared;
 
-/// Issues a position of each size, in one transaction for each list.
+/// Issues a test asset to party `to` and returns the asset type. Each list in `lists` becomes one transaction, which
+/// creates one position per quantity.
 async fn issue_positions(ledger: &LocalLedger, to: Party, lists: &[Vec<i128>]) -> AssetType {
     let (client, issuer) = (ledger.client(), Key::from_seed([9; 32]));
     let asset = AssetType { issuer: issuer.party(), symbol: "DUST".parse().unwrap() };

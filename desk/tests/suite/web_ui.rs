@@ -151,7 +151,7 @@ fn an_uploaded_file_settles_only_as_previewed() {
         let file = "reference,payer,payee,amount\nP-1,alice,bob,1 USD\nP-2,alice,carol,10 USD\n";
         let dropped = request_ui(&desk, "/files", &signed_in, Some(file)).await;
         let path = dropped.headers()["location"].to_str().unwrap();
-        // The update stream ends when the file's run does.
+        // Wait until the desk has processed the file, by reading the update stream to its end.
         let end = async || {
             body_text(request_ui(&desk, path, &[signed_in[0], ("accept", "text/event-stream")], None).await).await
         };

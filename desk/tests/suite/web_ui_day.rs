@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::fixture::{TestDesk, pay, swap, with_desk, with_fields};
 use crate::web_ui_review::{confirm, fetch_screen, strip_tags};
 
-/// Sends a form, checks what its review says, and confirms.
+/// Submits a form, asserts that the review screen contains `expected_text`, and confirms the review.
 async fn submit_and_confirm(desk: &TestDesk, path: &str, form: &str, expected_text: &str) {
     let (_, review) = fetch_screen(desk, &format!("{path}/review"), Some(form)).await;
     assert!(strip_tags(&review).contains(expected_text), "{}", strip_tags(&review));
@@ -56,7 +56,7 @@ fn today_lists_items_needing_attention_with_reasons_and_actions_before_the_total
         let rest = ["Lacking funds 1", "Poor", "has 999.00 USD available", "1 of 6 settled today", "Delivered1.00 USD"];
         assert_in_order(&screen_text(&second, "/").await, &[&awaited[..], &unmatched, &rest].concat());
         assert!(screen_text(&desk, "/").await.contains("Release…"), "the hold is the administrator's");
-        // the author cannot approve, and a reader can do nothing
+        // The token that submitted an instruction cannot approve it, and a read-only token is offered no actions.
         assert!(!screen_text(&desk, "/").await.contains("Approve…"));
         let reader = sign_in(&desk, json!({ "name": "reader", "rights": ["see"] })).await;
         assert!(!fetch_screen(&reader, "/", None).await.1.contains("/instruction/"));

@@ -16,7 +16,8 @@ pub(crate) fn strip_tags(markup: &str) -> String {
     markup.split('<').filter_map(|tag| Some(tag.split_once('>')?.1)).collect()
 }
 
-/// Presses the button of a review, as a browser does.
+/// Confirms a review screen by posting its hidden form fields, as a browser would. Returns the HTTP status and the
+/// HTML.
 pub(crate) async fn confirm(desk: &TestDesk, review: &str) -> (u16, String) {
     let form = review.split_once("id=\"review\"").unwrap_or_else(|| panic!("no review: {}", strip_tags(review))).1;
     let value = |tag: &str, name: &str| {

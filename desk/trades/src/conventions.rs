@@ -1,8 +1,8 @@
 //! Infers the file-wide conventions that a single value cannot determine: the decimal mark, the date order and the
 //! acting party.
 //!
-//! The review reads every value once and collects evidence from the unambiguous values. A convention is established if
-//! at least one value supports it and none contradicts it.
+//! The initial scan of the file reads every value once and collects evidence from the unambiguous values. A convention
+//! is established if at least one value supports it and none contradicts it.
 
 use std::fmt;
 use std::str::FromStr;
@@ -16,9 +16,9 @@ use crate::number;
 /// The maximum number of parties offered when asking which party a file is for.
 const OWNERS_OFFERED_MAX: usize = 20;
 
-/// The time zone in which timestamps become business dates.
+/// A time zone that converts timestamps to business dates.
 pub trait BusinessZone: std::fmt::Debug + Send + Sync {
-    /// The date at this time.
+    /// Returns the date in this time zone at the given Unix timestamp.
     fn day_at(&self, unix_millis: u64) -> CalendarDay;
 }
 
@@ -27,24 +27,28 @@ pub trait BusinessZone: std::fmt::Debug + Send + Sync {
 pub struct ReadingOptions {
     /// The current business date. Lines with a later settlement date are not yet due.
     pub today: CalendarDay,
-    /// The zone of `today`. `None` is UTC.
+    /// The time zone that determines business dates, or `None` for UTC.
     pub zone: Option<Arc<dyn BusinessZone>>,
     /// The decimal mark, or `None` to infer it from the file.
     pub decimal_mark: Option<DecimalMark>,
     /// The order of day and month, or `None` to infer it from the file.
     pub date_order: Option<DateOrder>,
-    /// The parties that the file may be for. There must be exactly one if any line does not name its own party.
+    /// The candidates for the party on whose behalf the file is submitted. Exactly one candidate is required if any
+    /// line does not specify its party.
     pub owners: Vec<String>,
-    /// The mapping options given for this file, which take precedence over a saved mapping.
+    /// The options for reading this particular file, such as its column meanings. They take precedence over a saved
+    /// mapping.
     pub overrides: FileMapping,
-    /// The saved mapping that the caller selected by name.
+    /// The saved mapping (stored options for reading a trade file) that the caller selected by name.
     pub mapping: Option<NamedMapping>,
-    /// All saved mappings. If `mapping` is `None`, the mapping saved for the file's header is used.
+    /// All saved mappings (stored options for reading trade files). If `mapping` is `None`, the mapping saved for this
+    /// file's header is used.
     pub saved_mappings: Vec<NamedMapping>,
-    /// The known names, used to detect parties and assets in unmapped columns.
+    /// Recognises party and asset names in columns that have no assigned meaning.
     pub names: Option<Arc<dyn NameResolver>>,
-    /// Whether the lines will be queued. A queued row may be an amendment and may have a priority and a last day. It
-    /// acts only for its own party, unless it names both buyer and seller or is a swap.
+    /// Whether the lines will be queued instead of settled immediately. A queued row may be an amendment, and may have
+    /// a priority and a last settlement day. A queued row instructs only its own party's side of a trade, unless it
+    /// specifies both buyer and seller or is a swap.
     pub is_queued: bool,
 }
 
@@ -80,9 +84,9 @@ pub enum DecimalMark {
 /// The order of day and month in a date that ends with the year.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DateOrder {
-    /// 03/04/2027 is in April.
+    /// The day comes first, so 03/04/2027 is 3 April.
     DayFirst,
-    /// 03/04/2027 is in March.
+    /// The month comes first, so 03/04/2027 is 4 March.
     MonthFirst,
 }
 
@@ -110,7 +114,8 @@ impl FromStr for DateOrder {
     }
 }
 
-/// An ambiguity that the caller must resolve with an option, and its first occurrence in the file.
+/// A question for the user about an ambiguity in a trade file, with the location of its first occurrence. Setting an
+/// option resolves the ambiguity.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FileQuestion {
     /// The one-based number of the line with the ambiguity.
@@ -119,7 +124,7 @@ pub struct FileQuestion {
     pub column: String,
     /// The ambiguous value as written. Empty if the question is which party the file is for.
     pub value: String,
-    /// A description of the ambiguity. `None` for the standard questions about a value or the acting party.
+    /// A description of the ambiguity, or `None` if `summary` should generate one from the line, column and value.
     pub description: Option<String>,
     /// The option that resolves the ambiguity: `party`, `mapping`, or one of [`FileMapping::OPTIONS`].
     pub option: &'static str,
@@ -184,7 +189,7 @@ impl fmt::Display for FileQuestion {
     }
 }
 
-/// A value, with its line and column.
+/// A text value from a trade file, with its line number and column heading for error messages.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LocatedValue<'a> {
     pub(crate) line: u64,
@@ -221,9 +226,10 @@ struct Convention {
     option: &'static str,
     option_values: [&'static str; 2],
     stated_choice: Option<usize>,
-    /// Whether the stated choice comes from a saved mapping instead of this file's options.
+    /// Whether `stated_choice` comes from a saved mapping instead of the options supplied with this file.
     is_saved: bool,
-    /// For each alternative, whether some value in the file is valid only under that alternative.
+    /// For each of the two conventions (such as decimal point and decimal comma), whether the file contains a value
+    /// that is valid only under that convention.
     evidence: [bool; 2],
     first_ambiguous: Option<FileQuestion>,
 }
@@ -249,8 +255,8 @@ impl Convention {
         }
     }
 
-    /// Selects a value's interpretation. While the convention is undecided, the result is provisional and the review
-    /// ends with a question.
+    /// Selects one of a value's two interpretations according to the file's convention. If the convention is still
+    /// unknown, the result is provisional, and an ambiguous value is recorded as a question for the user.
     fn choose<T: PartialEq + Clone>(
         &mut self,
         value: LocatedValue<'_>,
@@ -280,7 +286,8 @@ impl Convention {
         interpretations[chosen].clone().ok_or_else(contradiction)
     }
 
-    /// Returns the interpretation under the decided convention, or all valid interpretations if there is none.
+    /// Returns the interpretation that follows the file's convention. Returns all valid interpretations if the
+    /// convention is unknown or the value does not follow it.
     fn possible_values<T: Clone>(&self, interpretations: &[Option<T>; 2]) -> Vec<T> {
         let decided = self.decision().and_then(|decided| interpretations[decided].clone());
         decided.map_or_else(|| interpretations.iter().flatten().cloned().collect(), |only| vec![only])
@@ -301,7 +308,7 @@ impl Convention {
     }
 }
 
-/// The conventions of a file, as stated or inferred so far.
+/// A file's decimal mark, date order and acting party, as configured or as inferred so far.
 #[derive(Debug, Clone)]
 pub(crate) struct Conventions {
     pub(crate) today: CalendarDay,
@@ -333,8 +340,8 @@ impl Conventions {
         self.zone.as_ref().map_or_else(|| CalendarDay::from_unix_millis(unix_millis), |zone| zone.day_at(unix_millis))
     }
 
-    /// Marks the conventions absent from `overrides` as coming from a saved mapping, so that they apply only while the
-    /// file does not contradict them.
+    /// Marks the decimal mark and date order as coming from a saved mapping, unless `overrides` sets them. A saved
+    /// setting applies only if the file does not contradict it.
     pub(crate) const fn mark_saved_conventions(&mut self, overrides: &FileMapping) {
         self.decimal_mark.is_saved = overrides.decimal_mark.is_none();
         self.date_order.is_saved = overrides.date_order.is_none();
@@ -360,17 +367,17 @@ impl Conventions {
         if interpretations == [None, None] {
             return Err(value.fault("is not a number"));
         }
-        // Drop trailing zeros, because 1.500 would be as ambiguous in the question as in the file.
+        // Drop trailing zeros from the choices shown to the user, because `1.500` would itself be ambiguous.
         let meaning = |number: &String| number::product(number, "1", 0).unwrap_or_else(|| number.clone());
         value.require_positive(self.decimal_mark.choose(value, &interpretations, meaning)?)
     }
 
-    /// Returns the numbers that `text` could mean, without recording evidence or raising a question.
+    /// Returns the numbers that `text` could mean, without affecting the inference of the decimal mark.
     pub(crate) fn possible_numbers(&self, text: &str) -> Vec<String> {
         self.decimal_mark.possible_values(&['.', ','].map(|mark| number::normalise(text, mark)))
     }
 
-    /// Returns the dates that `text` could mean, without recording evidence or raising a question.
+    /// Returns the dates that `text` could mean, without affecting the inference of the date order.
     pub(crate) fn possible_days(&self, text: &str) -> Vec<CalendarDay> {
         let has_digit = text.contains(|character: char| character.is_ascii_digit());
         let interpretations =

@@ -3,7 +3,7 @@
 
 use crate::table::escape_formulas;
 
-/// A cell of a row.
+/// A value to write to a CSV cell. The variant determines how the value is escaped.
 #[derive(Debug, Clone, Copy)]
 pub enum CsvCell<'a> {
     /// Untrusted text, which is escaped so that it cannot become a formula.

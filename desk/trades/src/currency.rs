@@ -32,7 +32,7 @@ const SIGNS: [(&str, &str); 26] = [
     ("MX$", "MXN"),
     ("R$", "BRL"),
 ];
-/// Signs that several currencies share.
+/// Currency signs that several currencies share, each with the space-separated codes of those currencies.
 const SHARED_SIGNS: [(&str, &str); 7] = [
     (
         "$",
@@ -95,13 +95,14 @@ pub(crate) fn code_for_subunit(name: &str) -> Option<&'static str> {
     SUBUNIT_CODES.iter().find(|(unit, _)| *unit == name).map(|(_, code)| *code)
 }
 
-/// Returns whether `name` is recognisable as a currency without any other context.
+/// Returns whether `name` is the code, unique sign or subunit code of a major currency, so that it can be recognised
+/// without context.
 pub(crate) fn is_well_known(name: &str) -> bool {
     name.len() <= 4
         && (WELL_KNOWN_CODES.split(' ').any(|code| code == code_for_sign(name)) || code_for_subunit(name).is_some())
 }
 
-/// Whether a sign or a name can stand for this asset.
+/// Returns whether the currency sign, local name or symbol `name` can refer to `asset`, as `$` can refer to `USD`.
 pub(crate) fn can_denote(name: &str, asset: &str) -> bool {
     let symbol = |name: &str| name.split('@').next().unwrap_or_default().to_ascii_uppercase();
     match SHARED_SIGNS.iter().find(|(sign, _)| *sign == name) {
@@ -127,7 +128,7 @@ pub(crate) fn code_for_locale(locale: &str) -> Option<&'static str> {
     entries(LOCALES).find(|(_, name)| name.eq_ignore_ascii_case(locale.trim_start_matches('0'))).map(|(code, _)| code)
 }
 
-/// Whether any table here has this code, sign or name.
+/// Returns whether `name` is a known currency code, currency sign or local currency name.
 pub(crate) fn is_currency(name: &str) -> bool {
     is_well_known(name)
         || code_for_sign(name) != name

@@ -30,7 +30,7 @@ const WEEKDAYS: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
 pub struct CalendarDay(NaiveDate);
 
 impl CalendarDay {
-    /// The day in UTC at this time, in milliseconds since 1970.
+    /// Returns the UTC date of a timestamp given in milliseconds since the Unix epoch.
     #[must_use]
     pub fn from_unix_millis(unix_millis: u64) -> Self {
         let time = i64::try_from(unix_millis).ok().and_then(DateTime::from_timestamp_millis);
@@ -109,7 +109,7 @@ pub(crate) fn parse_xml(text: &str) -> Option<(CalendarDay, Option<u64>)> {
     let (date, rest) = text.split_at_checked("2027-04-03".len())?;
     let day = date.parse().ok().filter(|day: &NaiveDate| day.year() >= 1970).map(CalendarDay)?;
     let instant = |text: &str| u64::try_from(DateTime::parse_from_rfc3339(text).ok()?.timestamp_millis()).ok();
-    // XML allows `24:00:00` for the end of a day.
+    // Convert `24:00:00`, which XML allows for the end of a day, to midnight of the next day.
     let end_of_day = rest.strip_prefix("T24:00:00").zip(day.0.succ_opt());
     if let Some((zone, next)) = end_of_day {
         return parse_xml(&format!("{next}T00:00:00{zone}"));

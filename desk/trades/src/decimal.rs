@@ -82,7 +82,8 @@ impl Decimal {
 impl Ord for Decimal {
     fn cmp(&self, other: &Self) -> Ordering {
         let decimals = self.decimals.max(other.decimals);
-        // Only the number with fewer decimals can overflow when scaled, in which case it is the larger.
+        // Scale both numbers to the same number of decimals. If a number overflows when scaled, it is the larger of the
+        // two.
         let [one, other] =
             [self, other].map(|it| it.scaled_digits(decimals).map_or((true, 0), |digits| (false, digits)));
         one.cmp(&other)

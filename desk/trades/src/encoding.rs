@@ -7,12 +7,12 @@ use encoding_rs::{Encoding, UTF_16BE, UTF_16LE, WINDOWS_1252};
 use crate::fault::UnreadableFile;
 
 const CHUNK_BYTES: usize = 32 * 1024;
-/// A run of this many UTF-16 code units made only of ASCII bytes, including two delimiters, is treated as ASCII text
-/// and not Chinese.
+/// The number of consecutive UTF-16 code units made only of ASCII bytes that indicates ASCII text embedded in a UTF-16
+/// file. The run must also contain two delimiters, because it could otherwise be Chinese text.
 const ASCII_UNITS_MAX: usize = 8;
 
-/// Checks that a whole file has one encoding, as far as its bytes show. `stated` is the encoding that its start
-/// indicates, if any. Returns true for Unicode and false for a legacy code page.
+/// Fails if the file's bytes show that it mixes encodings. `stated` is the encoding that the start of the file
+/// indicates, if any. Returns `true` for Unicode and `false` for a legacy code page.
 pub(crate) fn check(source: impl Read, stated: Option<&'static Encoding>) -> Result<bool, UnreadableFile> {
     if let Some(encoding) = stated.filter(|stated| [UTF_16LE, UTF_16BE].contains(stated)) {
         return check_utf16(source, encoding).map(|()| true);
@@ -31,7 +31,7 @@ pub(crate) fn check(source: impl Read, stated: Option<&'static Encoding>) -> Res
                 }
             }
             used += chunk.valid().len();
-            // An invalid sequence at the end of the buffer may be completed by the next read.
+            // Leave an invalid sequence at the end of the buffer unconsumed, because the next read may complete it.
             if used + chunk.invalid().len() < bytes.len() {
                 used += chunk.invalid().len();
                 legacy.get_or_insert(lines.advance(u32::MAX));
@@ -67,7 +67,8 @@ fn check_utf16(source: impl Read, encoding: &'static Encoding) -> Result<(), Unr
                     false => (0, 0),
                 };
             let was_in_pair = std::mem::replace(&mut in_pair, (0xD800..0xDC00).contains(&unit));
-            // The opposite byte order shows up as a swapped byte order mark or line feed.
+            // Reject broken surrogate pairs, NUL, embedded ASCII text and the opposite byte order, which appears as a
+            // swapped byte order mark or line feed.
             if was_in_pair != (0xDC00..0xE000).contains(&unit)
                 || matches!(unit, 0 | 0xFFFE | 0x0A00)
                 || (ascii_units >= ASCII_UNITS_MAX && delimiters >= 2)
@@ -80,8 +81,8 @@ fn check_utf16(source: impl Read, encoding: &'static Encoding) -> Result<(), Unr
     if rest > 0 || in_pair { Err(fault(lines.advance(u32::MAX))) } else { Ok(()) }
 }
 
-/// Feeds `source` to `consume` in chunks. `consume` returns how many bytes it used, and receives the rest again.
-/// Returns the number of bytes left at the end.
+/// Passes `source` to `consume` in chunks. `consume` returns the number of bytes that it used, and unused bytes are
+/// prepended to the next chunk. Returns the number of unused bytes at the end of the input.
 fn for_each_chunk(
     mut source: impl Read,
     mut consume: impl FnMut(&[u8]) -> Result<usize, UnreadableFile>,
@@ -120,7 +121,8 @@ fn mixed_encoding_error(line: u64, reason: &str) -> UnreadableFile {
     ))
 }
 
-/// Returns whether this character is unlikely to be valid UTF-8 by accident, as `ß“` in Windows-1252 is.
+/// Returns whether a decoded character is good evidence that the text is UTF-8. Some Windows-1252 sequences, such as
+/// `ß“`, are valid UTF-8 by accident, but decode to rare characters.
 fn is_likely_utf8(character: char) -> bool {
     let is_french_quotation = matches!(character, '\u{8800}'..='\u{883f}' | '\u{9800}'..='\u{983f}');
     matches!(character, '\u{a0}'..='\u{17f}' | '\u{218}'..='\u{21b}' | '\u{300}'..='\u{30c}' | '\u{386}'..='\u{45f}'
@@ -144,13 +146,14 @@ pub(crate) fn detect_corruption(text: &str, is_legacy: bool) -> Option<&'static 
     if text.contains('\u{fffd}') || characters.windows(2).any(is_replaced) {
         return Some("has lost a character in an encoding conversion: export the file again, as UTF-8");
     }
-    // Windows-1252, the Macintosh and DOS each garble UTF-8 in their own way
+    // Detect UTF-8 text that was wrongly decoded as Windows-1252, Mac OS Roman or a DOS code page.
     if WINDOWS_1252.encode(text).0.utf8_chunks().any(|chunk| chunk.valid().chars().any(is_likely_utf8))
         || text.contains(|it| matches!(it, '√' | '\u{2500}'..='\u{257f}' | '\u{80}'..='\u{9f}'))
     {
         return Some("is garbled by an encoding conversion: export the file again, as UTF-8");
     }
-    // These Windows-1252 characters have byte values that other code pages use for letters.
+    // Flag the Windows-1252 characters whose byte values are letters in other code pages, because they suggest that the
+    // wrong code page was used.
     let is_suspicious = |it: &char| "‚ƒ„…†‡ˆ‰Š‹Ž‘“”•˜š›žŸ¡¢¤¥¦¨©¬®¯±³µ¶¸¹¼½¾¿×÷ðþÐÞ".contains(*it);
     let is_foreign_word = |it: &[char]| it.iter().all(|letter| !letter.is_ascii() && letter.is_alphabetic());
     let is_in_word = |it: &[char]| it.iter().any(is_suspicious) && it.iter().any(char::is_ascii_alphabetic);

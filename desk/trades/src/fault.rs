@@ -26,7 +26,7 @@ impl UnreadableFile {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {reason}")]
 pub struct LineFault {
-    /// The column or the element, as the file names it.
+    /// The heading of the column, or the path of the XML element, that caused the error.
     pub field: String,
     /// A description of the problem with the field.
     pub reason: String,

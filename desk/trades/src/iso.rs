@@ -2,7 +2,7 @@
 //! advices (sese.024) and confirmations (sese.025), and writes statements (semt.002 and semt.017).
 //!
 //! ```text
-//! XML ─► messages ─► shape and treatments: is every element understood? ─► instruction ─► (the caller settles) ─► advice
+//! XML ─► messages ─► check that every element is supported ─► instruction ─► (the caller settles) ─► advice
 //! ```
 //! Invariant: every element of an instruction or cancellation is interpreted, is known to be harmless, or causes the
 //! message to be refused.

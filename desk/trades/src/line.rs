@@ -12,8 +12,8 @@ pub struct FileLine {
     pub number: u64,
     /// The reference under which the line settles.
     pub reference: Option<String>,
-    /// The references that earlier releases derived from the same line, where they differ. The line may already have
-    /// settled under one of these references.
+    /// Other references that earlier Seriatim releases would have parsed from this line. The line may already have
+    /// settled under one of them.
     pub earlier_references: Vec<String>,
     /// Whether the line is due for settlement.
     pub due: LineDue,
@@ -21,11 +21,11 @@ pub struct FileLine {
     pub order: Result<LineOrder, LineFault>,
     /// The additional identifiers of an ISO 20022 message. `None` for a table row.
     pub message: Option<MessageKeys>,
-    /// The terms that apply if the line is queued.
+    /// The dates, priority and amendment flag, which apply only if the line is queued instead of settled immediately.
     pub queued_terms: QueuedTerms,
 }
 
-/// The additional terms of a line that apply when it is queued until it can settle.
+/// The settlement terms that apply only if a line is queued instead of settled immediately.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct QueuedTerms {
     /// The settlement date, even if it is today or in the past.
@@ -52,7 +52,8 @@ pub struct MessageKeys {
     pub date: Option<CalendarDay>,
     /// Whether the quantity is a face amount. Both sides of the trade must agree on this.
     pub is_face_amount: bool,
-    /// Other names in the message, which must identify the same parties and security as the order.
+    /// Further identifiers in the message, such as account ids. They must refer to the same parties and security as the
+    /// main identifiers.
     pub additional_names: Vec<AdditionalName>,
     /// The id of the instructing party's safekeeping account or wallet.
     pub account: Option<String>,
@@ -60,7 +61,7 @@ pub struct MessageKeys {
     pub cancelled: Option<Box<CancelledInstruction>>,
 }
 
-/// The details, other than the reference, that a cancellation gives about the instruction to cancel.
+/// The details that a cancellation request gives about the instruction to cancel, apart from its reference.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CancelledInstruction {
     /// The account owner.
@@ -73,8 +74,8 @@ pub struct CancelledInstruction {
     pub cash: Option<WrittenAmount>,
 }
 
-/// An additional name for a party or security in an order, such as a party's account. Checking that both names agree
-/// requires an address book.
+/// A further identifier for a party or security in an ISO 20022 message, such as an account id. The caller uses the
+/// address book to check that it agrees with the main identifier.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdditionalName {
     /// The path of the element that contains the name.
@@ -83,11 +84,12 @@ pub struct AdditionalName {
     pub name: String,
     /// The party or security that the name must identify.
     pub role: NameRole,
-    /// Whether the name must be in the address book, because an unknown name could indicate a different destination.
+    /// Whether the name must be in the address book. This is required for wallets and cash parties, where an unknown
+    /// name could mean that the funds are meant for someone else.
     pub must_be_known: bool,
 }
 
-/// The role in an order that a name refers to.
+/// Whether a name in a message refers to the instructing party, the counterparty or the security.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NameRole {
     /// The instructing party.
@@ -98,8 +100,8 @@ pub enum NameRole {
     Security,
 }
 
-/// Whether a line is due for settlement. If it is not, no other line with the same reference is settled either, and an
-/// open proposal for it is withdrawn.
+/// Whether a line is due for settlement. A line that is not due also blocks other lines with the same reference, and
+/// withdraws any open proposal for that reference.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LineDue {
     /// The line has no settlement date, or the date has been reached.
@@ -108,9 +110,9 @@ pub enum LineDue {
     On(CalendarDay),
     /// The line is due from this time, in milliseconds since the Unix epoch. The time may be in the past.
     At(u64),
-    /// The sender has put the line on hold. If the line's order is invalid, no proposal is withdrawn.
+    /// The sender has put the line on hold. An open proposal for the line is withdrawn only if the line is valid.
     Held,
-    /// The sender has permanently cancelled the line. This applies even if the line's order is invalid.
+    /// The sender has permanently cancelled the line. The cancellation applies even if the rest of the line is invalid.
     Cancelled,
 }
 
@@ -119,7 +121,7 @@ pub enum LineDue {
 pub enum LineOrder {
     /// One action of one party, such as a payment.
     Instruction(WrittenInstruction),
-    /// A swap, which either side may propose.
+    /// An exchange of two assets between two parties. Either party may propose it.
     Trade(WrittenTrade),
     /// A party expects to receive a delivery free of payment.
     Receipt {
@@ -137,10 +139,10 @@ pub enum LineOrder {
     },
 }
 
-/// The fields of a desk's instruction, other than the reference.
+/// A desk instruction parsed from a trade file, without its reference. Parties and assets are unresolved names.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WrittenInstruction {
-    /// `pay`, `issue`, `propose`, `accept`, `reject` or `withdraw`.
+    /// The action to perform: `pay`, `issue`, `propose`, `accept`, `reject` or `withdraw`.
     pub action: &'static str,
     /// The party that acts.
     pub party: String,
@@ -154,16 +156,16 @@ pub struct WrittenInstruction {
     pub expires_in: Option<String>,
     /// The counterparty's reference, if it differs from the party's.
     pub counterparty_reference: Option<String>,
-    /// The id of proposed terms.
+    /// The terms id of the proposal to accept, reject or withdraw.
     pub terms: Option<String>,
 }
 
 /// A swap from the perspective of one party. If the file names a buyer and a seller, `party` is the seller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WrittenTrade {
-    /// The party that gives `deliver`.
+    /// The party from whose perspective the trade is described.
     pub party: String,
-    /// The party that gives `receive`.
+    /// The other party to the trade.
     pub counterparty: String,
     /// The amount that the party delivers.
     pub deliver: WrittenAmount,
@@ -184,7 +186,8 @@ pub enum TradeScope {
     BothSides,
     /// The line instructs only its party's side. The counterparty sends a separate line.
     OwnSide,
-    /// The line instructs both sides together, or neither side.
+    /// The line is a single-transaction swap, which requires authority over both sides and is never executed for only
+    /// one side.
     Swap,
 }
 

@@ -1,4 +1,5 @@
-//! Mappings, which resolve the ambiguities in a firm's files, and the report of how a file was interpreted.
+//! Defines mappings (settings that specify how to read a firm's trade files), and the report of how a file was
+//! interpreted.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug};
@@ -9,10 +10,10 @@ use crate::table::{ColumnMeaning, header_keys, normalised_key};
 
 /// Resolves the party and asset names in a file. The caller provides the implementation.
 pub trait NameResolver: Debug + Send + Sync {
-    /// Returns an identifier that is the same for all names of a party, or `None` if the name is unknown.
+    /// Resolves a name to the party's canonical identifier, or returns `None` if the name is unknown.
     fn party(&self, name: &str) -> Option<String>;
 
-    /// Returns an identifier that is the same for all names of an asset, or `None` if the name is unknown.
+    /// Resolves a name to the asset's canonical identifier, or returns `None` if the name is unknown.
     fn asset(&self, name: &str) -> Option<String>;
 }
 
@@ -54,15 +55,15 @@ pub enum NumberCells {
     Shown,
 }
 
-/// A mapping that is saved under a name for use with later files.
+/// A mapping (settings for reading a trade file) that is saved under a name for use with later files.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NamedMapping {
     /// The name by which an upload selects the mapping.
     pub name: String,
-    /// The mapping applies automatically to files with exactly these headings. If empty, it never applies
-    /// automatically.
+    /// The column headings that a file must have, exactly, for this mapping to be selected automatically. An empty list
+    /// disables automatic selection.
     pub header: Vec<String>,
-    /// The settings of the mapping.
+    /// The saved settings for reading a file, such as column meanings and the decimal mark.
     pub settings: FileMapping,
 }
 
@@ -112,10 +113,11 @@ impl FileMapping {
         Ok(())
     }
 
-    /// Sets the meanings of headings, replacing earlier meanings under any spelling.
+    /// Assigns a meaning to each heading. Replaces any existing entry for the same heading, ignoring case, accents and
+    /// punctuation.
     ///
     /// # Errors
-    /// If a heading has no letter or digit, or the mapping now has too many headings.
+    /// Fails if a heading has no letter or digit, or if the mapping then has more than [`Self::COLUMNS_MAX`] headings.
     pub fn map_columns(&mut self, columns: &[(&str, ColumnMeaning)]) -> Result<(), String> {
         if let Some((heading, _)) = columns.iter().find(|(heading, _)| normalised_key(heading).is_empty()) {
             return Err(format!(
@@ -175,7 +177,8 @@ pub struct ReadingReport {
     pub read: Vec<(String, &'static str)>,
     /// The headings that were not read.
     pub not_read: Vec<String>,
-    /// Whether the report lists message elements instead of columns. Each ignored element is listed with the reason.
+    /// Whether the report lists ISO 20022 XML elements instead of table columns. Each ignored element is listed with
+    /// the reason for ignoring it.
     pub lists_elements: bool,
     /// The name of the saved mapping that was used.
     pub mapping: Option<String>,
@@ -183,7 +186,8 @@ pub struct ReadingReport {
     pub sheet: Option<String>,
     /// The names of the workbook's sheets that were not read.
     pub sheets_not_read: Vec<String>,
-    /// An unnamed mapping that would read later files with this header in the same way.
+    /// The settings and header used for this file, which the caller can name and save to read later files in the same
+    /// way.
     pub mapping_to_save: NamedMapping,
 }
 

@@ -45,7 +45,8 @@ pub(crate) fn is_zero(number: &str) -> bool {
 
 /// Describes the problem if a spreadsheet has replaced the value with scientific notation or an error code.
 pub(crate) fn describe_corruption(text: &str) -> Option<&'static str> {
-    // Without a sign in the exponent, the text may be a reference such as 12E45.
+    // An integer mantissa counts as scientific notation only with a `+` in the exponent, because `12E45` may be a
+    // reference.
     let is_scientific = text.split_once(['E', 'e']).is_some_and(|(mantissa, exponent)| {
         let digits = mantissa.split_once(['.', ',']);
         let has_fraction = digits.is_some_and(|(one, rest)| one.len() == 1 && is_digits(one) && is_digits(rest));
@@ -91,7 +92,7 @@ pub(crate) fn split_unit(text: &str) -> (&str, Option<&str>) {
     {
         return (number.trim(), Some(unit));
     }
-    // A dollar sign with a country prefix, such as US$.
+    // Split off a dollar sign with a country prefix, such as `US$`.
     if let Some((country, number)) = text.split_once('$')
         && (1..=2).contains(&country.len())
         && country.bytes().all(|letter| letter.is_ascii_uppercase())
@@ -125,7 +126,7 @@ pub(crate) fn product(left: &str, right: &str, shift: usize) -> Option<String> {
     let digits = "0".repeat((decimals + 1).saturating_sub(digits.len())) + &digits;
     let (integer_part, fraction) = digits.split_at(digits.len() - decimals);
     Some(match fraction.trim_end_matches('0') {
-        // The decimal point shows that the amount is not in minor units.
+        // Keep a decimal point if either factor had one, so that the result is not mistaken for minor units.
         "" if has_point => format!("{integer_part}.0"),
         "" => integer_part.to_owned(),
         fraction => format!("{integer_part}.{fraction}"),

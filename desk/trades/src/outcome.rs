@@ -151,7 +151,8 @@ pub struct LineOutcome {
     pub reason: Option<LineReason>,
     /// Whether the line may have taken effect even though it is reported as failed.
     pub is_outcome_unknown: bool,
-    /// Whether the reference may have settled earlier and since been pruned. If so, `detail` ends with a warning.
+    /// Whether the line may duplicate an earlier settlement whose reference the ledger has pruned. If so, `detail` ends
+    /// with a warning.
     pub may_be_duplicate: bool,
     /// The transaction id of the line's latest event, and the event's time in RFC 3339 format.
     pub transaction: Option<(String, String)>,

@@ -44,7 +44,8 @@ pub struct ResponseWriter<R> {
 }
 
 impl<R: Read> ResponseWriter<R> {
-    /// Writes the next line with its outcome, and the titles and empty rows before it.
+    /// Writes the next line of the trade file with its outcome. Any title rows and empty rows before the line are
+    /// copied first.
     pub fn write_line(&mut self, outcome: &LineOutcome, output: &mut impl Write) -> Result<(), UnreadableFile> {
         while self.copy_next(Some(outcome))? == Some(CopiedItem::Other) {
             self.flush(output)?;

@@ -23,7 +23,7 @@ pub struct FileReview {
     pub(crate) reading: Option<ReadingReport>,
 }
 
-/// The reason why a file failed its review.
+/// The reason why the initial scan of a trade file failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReviewFault {
     /// The file cannot be read.
@@ -37,8 +37,8 @@ pub enum ReviewFault {
 /// The ambiguities that the user must resolve before a file's lines can be read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FileQuestions {
-    /// One question for each ambiguous column, and at most one for each other option. Resolving a question may raise
-    /// new questions.
+    /// The questions for the user: one per ambiguous column, and at most one for each other setting, such as the date
+    /// order. Resolving a question may reveal further ambiguities.
     pub questions: Vec<FileQuestion>,
     /// The provisional interpretation of the columns, if the file has a header.
     pub reading: Option<ReadingReport>,
@@ -81,8 +81,8 @@ pub fn review<R: Read + Seek>(mut source: R, options: ReadingOptions) -> Result<
 }
 
 impl Workbook {
-    /// Reviews one sheet of the workbook, like [`review`]. `unpacked` is the output of [`crate::unpack`], which must
-    /// also be the source for all later operations on the review.
+    /// Scans one sheet of the workbook to determine its layout and conventions, like [`review`]. `unpacked` is the
+    /// output of [`crate::unpack`], and must also be passed to the methods of the returned [`FileReview`].
     ///
     /// # Errors
     /// Fails in the same cases as [`review`], and if the choice of sheet is ambiguous.
@@ -102,7 +102,7 @@ impl FileReview {
         self.lines
     }
 
-    /// Reads the file again, from its start.
+    /// Returns an iterator over the file's lines, which reads `source` again from the start.
     pub fn read<R: Read + Seek>(&self, source: R) -> Result<FileLines<R>, UnreadableFile> {
         Ok(FileLines { items: self.items(source)?, conventions: self.conventions.clone() })
     }

@@ -42,7 +42,7 @@ pub struct WrittenStatement {
     pub head: WrittenHead,
     /// One account for each asset that had a balance or a movement.
     pub accounts: Vec<WrittenAccount>,
-    /// Notices for the reader that the desk generates, for example about a gap in the history.
+    /// Notices that the desk adds to the statement, for example that part of the history is missing.
     pub remarks: Vec<String>,
     /// Whether the period was truncated and continues on another page.
     pub has_more: bool,
@@ -75,7 +75,7 @@ pub struct WrittenHead {
 /// The part of a statement about one asset.
 #[derive(Debug, Clone, Default)]
 pub struct WrittenAccount {
-    /// The asset as the desk names it.
+    /// The asset's display name at this desk.
     pub asset: String,
     /// The asset's symbol without the issuer. May be an ISIN.
     pub symbol: String,
@@ -103,7 +103,7 @@ pub struct WrittenBalance {
 /// One change to a balance. Fields whose value is unknown are empty.
 #[derive(Debug, Clone, Default)]
 pub struct WrittenMovement {
-    /// The cause of the movement, in one word. ISO 20022 has codes for `swap` and `issue`.
+    /// The type of movement, as one word. The types `swap` and `issue` map to ISO 20022 transaction codes.
     pub kind: &'static str,
     /// The time of the batch that contains the movement.
     pub time: String,

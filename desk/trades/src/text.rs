@@ -19,7 +19,7 @@ pub(crate) struct TextFormat {
     pub(crate) has_byte_order_mark: bool,
     pub(crate) line_end: &'static str,
     pub(crate) is_markup: bool,
-    /// Where a sheet begins and ends in an unpacked workbook.
+    /// The start and end byte offsets of the sheet in an unpacked workbook, or `None` for a text file.
     sheet: Option<(u64, u64)>,
 }
 
@@ -52,7 +52,8 @@ impl TextFormat {
         Ok(Self { encoding, has_byte_order_mark: bom_encoding.is_some(), line_end, is_markup, sheet: None })
     }
 
-    /// Returns the format of an unpacked sheet. The response is written as CSV that spreadsheets open correctly.
+    /// Returns the text format of an unpacked sheet. The format has a byte order mark and CRLF line endings, so that
+    /// spreadsheets open the CSV response correctly.
     pub(crate) fn for_sheet(bytes: &Range<u64>) -> Self {
         let sheet = Some((bytes.start, bytes.end));
         Self { encoding: UTF_8, has_byte_order_mark: true, line_end: "\r\n", is_markup: false, sheet }
@@ -72,7 +73,7 @@ impl TextFormat {
     }
 
     pub(crate) fn encode(&self, text: &str, bytes: &mut Vec<u8>) {
-        // `encoding_rs` cannot encode UTF-16.
+        // Encode UTF-16 manually, because `encoding_rs` can only decode it.
         if self.encoding == UTF_16LE {
             bytes.extend(text.encode_utf16().flat_map(u16::to_le_bytes));
         } else if self.encoding == UTF_16BE {

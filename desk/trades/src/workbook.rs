@@ -3,7 +3,8 @@
 //!
 //! Invariant: the sizes that a workbook declares are never trusted. All unpacked bytes are counted.
 //!
-//! Libraries open the containers, and the cells are read here (docs/decisions/0014-workbooks-are-read-as-streams.md).
+//! Third-party libraries open the container files, and this module parses the cells
+//! (docs/decisions/0014-workbooks-are-read-as-streams.md).
 //!
 //! Formulas are deliberately not evaluated. A cell has the value that was saved with it.
 
@@ -29,9 +30,11 @@ use crate::fault::UnreadableFile;
 const MIB: u64 = 1024 * 1024;
 /// The maximum size of an xlsx or ods file, in bytes.
 const PACKED_BYTES_MAX: u64 = 256 * MIB;
-/// A workbook unpacks to at most this many times its size. Deflate reaches 1,000.
+/// The maximum ratio of a workbook's unpacked size to its file size. The limit guards against zip bombs, because
+/// Deflate can reach a ratio of 1,000.
 const EXPANSION_RATIO_MAX: u64 = 200;
-/// The lower and upper bounds of the limit on a workbook's unpacked size, in bytes.
+/// The smallest and largest possible limit on a workbook's unpacked size, in bytes. Within this range, the limit is
+/// proportional to the file's size.
 const UNPACKED_BYTES_BOUNDS: (u64, u64) = (16 * MIB, 2048 * MIB);
 
 /// A named limit on the size of workbooks.
@@ -45,7 +48,7 @@ pub struct WorkbookLimit {
     pub value: usize,
 }
 
-/// The limits that a real workbook may reach.
+/// Returns the size limits that a legitimate workbook could reach, each with its name and description.
 #[must_use]
 pub fn workbook_limits() -> Vec<WorkbookLimit> {
     let size = |value: u64| usize::try_from(value).unwrap_or(usize::MAX);

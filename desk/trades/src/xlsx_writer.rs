@@ -4,7 +4,7 @@ use rust_xlsxwriter::{Format, Workbook, Worksheet, XlsxError};
 
 use crate::csv_writer::CsvCell;
 
-/// The media type of an xlsx.
+/// The MIME type of an xlsx file.
 pub const XLSX_MEDIA_TYPE: &str = "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet";
 /// The maximum number of significant digits in a numeric cell. Longer numbers are written as text, because a
 /// spreadsheet would round them.

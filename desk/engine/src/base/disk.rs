@@ -40,19 +40,19 @@ pub trait DeskDisk: Send + Sync + Debug + 'static {
     /// Whether a file exists at `path`.
     fn exists(&self, path: &Path) -> bool;
 
-    /// When a file was last changed.
+    /// Returns a file's modification time.
     fn modified(&self, path: &Path) -> io::Result<SystemTime>;
 
     /// Renames a file. A database file can be renamed only while it is closed.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// The content of a text file.
+    /// Reads the content of a text file.
     fn read_text(&self, path: &Path) -> io::Result<String>;
 
     /// Replaces a text file, or creates one that only its owner can read, atomically and durably.
     fn write_text(&self, path: &Path, text: &str) -> io::Result<()>;
 
-    /// Adds the entries of an address book's file to `base`, if the file exists.
+    /// Reads the address book file at `path`, if it exists, and returns `base` extended with the file's entries.
     fn read_address_book(&self, path: &Path, base: AddressBook) -> io::Result<AddressBook>;
 
     /// Saves an address book, as [`AddressBook::save`] does.

@@ -11,22 +11,23 @@ use ledger::{LogTime, Rejection};
 use proto::problem::{Effect, Family, MESSAGE_BYTES_MAX, abridged, codes, explain};
 use proto::{Problem, ProblemKind};
 
-/// The kind of a problem's `resource` if an amount was refused because it needs an approval.
+/// The resource kind that an error response reports when an amount is refused because it needs approval.
 pub const APPROVAL_RESOURCE: &str = "approval";
 
 /// The reason why an instruction, a line or a file failed. The operation had no effect unless [`Self::is_unknown`]
 /// returns `true`. A `String` payload is the detail message.
 #[derive(Debug, Clone)]
 pub enum EngineError {
-    /// A field is invalid, the caller is not permitted, or a node or the disk has failed.
+    /// A general error response: a field is invalid, the caller is not authorised, or a node or the disk has failed.
     Problem(Box<Problem>),
     /// The ledger rejected the transaction, or would reject it.
     Rejected(Box<Rejection>),
-    /// An externally signed transaction has a longer validity than the ledger currently allows.
+    /// An externally signed transaction has a longer validity period than the ledger currently allows.
     ValidTooLong(String),
     /// The party has insufficient funds.
     Insufficient(String),
-    /// The SDK has not sent the transaction: it cannot be funded, built or signed, or the strategy does not take it.
+    /// The SDK did not send the transaction, because it could not be funded, built or signed, or the contention
+    /// strategy refused it.
     NotSent(Box<Unsettled>),
     /// The desk does not hold the party's key.
     NoKey(String),
@@ -96,7 +97,8 @@ impl EngineError {
         matches!(self, Self::Problem(problem) if problem.effect() == Effect::Unknown)
     }
 
-    /// Whether the ledger has refused a key that was replaced. The desk verifies signatures, so error 126 has no other cause.
+    /// Whether the ledger rejected a signature because its key has been rotated out. The desk verifies signatures
+    /// itself, so `SignatureInvalid` (error 126) can have no other cause.
     pub(crate) fn is_retired_key(&self) -> bool {
         matches!(self, Self::Rejected(rejection) if matches!(**rejection, Rejection::SignatureInvalid { .. }))
     }
@@ -123,7 +125,8 @@ impl EngineError {
 }
 
 fn depends_on_state(rejection: &Rejection) -> bool {
-    // `ValidityTooLong` is the only rule that depends on log time but is checked before sequencing.
+    // Treat `ValidityTooLong` as state-dependent: it depends on log time, although it is the only such rule that is
+    // checked before sequencing.
     matches!(rejection, Rejection::ValidityTooLong { .. })
         || explain(rejection.code()).is_some_and(|entry| entry.family == Family::Stateful)
 }
@@ -195,10 +198,10 @@ pub enum DeskFault {
     /// Another process is using the data directory.
     #[error("{0}: another desk is using this directory: give each desk its own --data-dir")]
     InUse(PathBuf),
-    /// A setting cannot be used.
+    /// A desk setting is invalid or cannot be applied.
     #[error("{0}")]
     Settings(String),
-    /// The ledger does not contain what the journal has recorded.
+    /// The ledger does not contain the history that the desk's journal has recorded.
     #[error(
         "the ledger does not contain batch {batch} as this desk has recorded it. It is either a different ledger, \
          such as a new `seriatim dev`, or it was restored from a backup. Settlements that this desk has reported \

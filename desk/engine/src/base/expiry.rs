@@ -10,7 +10,7 @@ const EXPIRES_IN_MAX: Duration = Duration::from_secs(1_000 * 31_557_600);
 /// # Errors
 /// Fails if the text is not a duration, is ambiguous, or is shorter than a millisecond or longer than a thousand years.
 pub fn expiry_duration(text: &str) -> Result<Duration, &'static str> {
-    // the parser takes `M` for months, and `1 30m` for 130 minutes
+    // Refuse ambiguous input, because `humantime` would parse `M` as months and `1 30m` as 130 minutes.
     if text.split(|letter: char| !letter.is_alphabetic()).any(|unit| unit == "M") {
         return Err("has the unit M, which may mean minutes or months: write min or month");
     }

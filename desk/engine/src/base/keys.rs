@@ -10,24 +10,26 @@ use ledger::policy::PublicKey;
 
 use crate::base::error::DeskFault;
 
-/// Party files by the names of their parties, or the reason why one cannot be read.
+/// Maps each party's name to its party file, or to the error from reading that file.
 pub type PartyFiles = BTreeMap<String, Result<PartyFile, DeskFault>>;
 
-/// A key store, whose methods may block. An HSM or key service implements this trait, and [`Signer`] for each key.
+/// A store of signing keys, whose methods may block. To support an HSM or key service, implement this trait for the
+/// store and [`Signer`] for each key.
 pub trait KeyService: Send + Sync + Debug + 'static {
-    /// All founding keys, by the names of their parties. Called once, at the start.
+    /// Returns the signers of all founding keys, by party name. Called once at startup.
     fn signers(&self) -> Result<BTreeMap<String, Arc<dyn Signer>>, DeskFault>;
 
-    /// Returns the party files, whose keys replace the parties' founding keys. Called repeatedly, so that keys can
-    /// rotate.
+    /// Returns the party files, which list the keys that have replaced each party's founding key. The desk calls this
+    /// repeatedly to detect key rotations.
     fn party_files(&self) -> Result<PartyFiles, DeskFault> {
         Ok(PartyFiles::new())
     }
 
-    /// Opens a key that a party file names, with the public key that the file records.
+    /// Opens a signing key that is listed in a party file. `public` is the public key that the file records for it, if
+    /// any.
     ///
     /// # Errors
-    /// If the key is unavailable. The desk tries again later.
+    /// Fails if the key is unavailable. The desk retries later.
     fn open_key(&self, source: &KeySource, public: Option<PublicKey>) -> Result<Arc<dyn KeySigner>, DeskFault> {
         source.open_with_public_key(public).map_err(|fault| DeskFault::Settings(fault.to_string()))
     }

@@ -20,7 +20,7 @@ pub struct RecentActivity(Mutex<ActivityWindow>);
 
 #[derive(Debug, Default)]
 struct ActivityWindow {
-    /// The last head that was seen.
+    /// The most recent ledger head that the desk has received.
     head: Option<Head>,
     samples: BTreeMap<u64, ActivitySample>,
     /// The total number of settlements since the desk started.
@@ -35,7 +35,7 @@ struct ActivityWindow {
 pub struct ActivitySample {
     /// The number of transactions on the whole ledger.
     pub transactions: u64,
-    /// The number of settlements of the parties that the desk follows.
+    /// The number of settlements in this second that involve a party that the desk follows.
     pub settlements: u64,
     /// The number of instructions that this desk executed.
     pub instructions: usize,
@@ -64,7 +64,7 @@ impl RecentActivity {
         window.sample_at(batch.head.log_time).settlements += count;
     }
 
-    /// The settlements of the followed parties that the desk has read since its start.
+    /// Returns the number of settlements that the desk has seen since startup for the parties that it follows.
     pub fn settlements(&self) -> u64 {
         self.0.lock().settlements
     }
@@ -79,12 +79,12 @@ impl RecentActivity {
         second.instructions += 1;
     }
 
-    /// The size of the ledger's log, as far as the desk has followed it.
+    /// Returns the number of transactions in the ledger's log, according to the latest head that the desk has received.
     pub fn log_size(&self) -> Sequence {
         self.head().map(|head| head.size).unwrap_or_default()
     }
 
-    /// The head up to which the desk has followed the ledger, according to the node that it follows.
+    /// Returns the most recent ledger head that the desk has received from a node.
     pub fn head(&self) -> Option<Head> {
         self.0.lock().head
     }

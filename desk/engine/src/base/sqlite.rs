@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use crate::base::disk::{DeskDisk, SharedDatabase, Worker};
 use crate::base::error::DeskFault;
 
-/// An open database with its worker.
+/// An open SQLite database, with the worker thread that runs its queries in order.
 #[derive(Debug)]
 pub(crate) struct Database {
     /// The worker that runs the jobs. It is dropped first, so that queued jobs finish before the database closes. Each
@@ -21,19 +21,20 @@ pub(crate) struct Database {
     connection: SharedDatabase,
 }
 
-/// The tables of one kind of database.
+/// The schema migrations and settings of one of the desk's SQLite databases.
 #[derive(Debug)]
 pub(crate) struct Schema {
     /// The name of the worker's thread.
     pub(crate) name: &'static str,
-    /// Item `n` converts format `n` to the next. Format 0 is an empty file.
+    /// The SQL migration scripts. The script at index `n` upgrades format version `n` to `n + 1`. Version 0 is an empty
+    /// file.
     pub(crate) migrations: &'static [&'static str],
-    /// Describes a fault together with its remedy.
+    /// Formats an SQLite error with advice on how to fix it.
     pub(crate) describe_error: fn(&rusqlite::Error) -> String,
 }
 
 impl Schema {
-    /// Applies the migrations after `format`. Call it in a transaction.
+    /// Upgrades a database from version `format` to the newest version. Must be called inside a transaction.
     pub(crate) fn migrate(&self, connection: &Connection, format: usize) -> Result<()> {
         let (steps, newest) = (self.migrations[format..].concat(), self.migrations.len());
         connection.execute_batch(&format!("{steps} PRAGMA user_version = {newest};"))
@@ -41,7 +42,8 @@ impl Schema {
 }
 
 impl Database {
-    /// Opens or creates a database and migrates it. `prepare` gets the format that was found, and commits with the migration.
+    /// Opens or creates a database and migrates it. `prepare` runs in the same transaction as the migration, and
+    /// receives the format version from before the migration.
     pub(crate) fn open<T>(
         disk: &dyn DeskDisk,
         path: &Path,
@@ -77,7 +79,8 @@ impl Database {
         job(&self.connection.lock())
     }
 
-    /// Queues a job at once. It runs after all earlier ones, even if the receiver is dropped.
+    /// Queues a job immediately and returns a receiver for its result. The job runs after all earlier jobs, even if the
+    /// receiver is dropped.
     pub(crate) fn run<T: Send + 'static>(
         &self,
         job: impl FnOnce(&Connection) -> T + Send + 'static,
@@ -116,7 +119,7 @@ pub(crate) fn is_locked(fault: &rusqlite::Error) -> bool {
     matches!(fault.sqlite_error_code(), Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked))
 }
 
-/// Decodes the first column.
+/// Decodes the first column of `row` from a Borsh blob.
 pub(crate) fn decode_first_column<T: BorshDeserialize>(row: &Row<'_>) -> Result<T> {
     let conversion_error = |fault| rusqlite::Error::FromSqlConversionFailure(0, Type::Blob, fault);
     let bytes = row.get_ref(0)?.as_blob().map_err(|fault| conversion_error(fault.into()))?;

@@ -16,7 +16,7 @@ pub(super) const SCHEMA_SQL: &str = "
         name TEXT, party BLOB, is_amendment INTEGER, options BLOB NOT NULL, PRIMARY KEY (name, party, is_amendment)
     ) WITHOUT ROWID;";
 
-/// The optional fields of a row.
+/// The optional fields of a trade file row: common reference, settlement dates and priority.
 #[derive(Debug, Clone, Default, BorshSerialize, BorshDeserialize)]
 pub(super) struct RowOptions {
     common_reference: Option<SettlementReference>,
@@ -25,7 +25,8 @@ pub(super) struct RowOptions {
     priority: Option<u8>,
 }
 
-/// The merged optional fields of all rows with one reference, as needed by the last row that amends it.
+/// The optional fields of all rows that share a reference, merged separately for original rows and amendments. The last
+/// amendment inherits its omitted fields from them.
 #[derive(Debug, Clone, Default)]
 pub(super) struct AmendedRows {
     /// The fields of the rows that are not amendments, or `None` if there are no such rows.

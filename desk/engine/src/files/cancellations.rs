@@ -61,8 +61,9 @@ impl FileIndex {
 }
 
 impl FileSession {
-    /// Determines the party that requests a cancellation. In order of precedence, this is the stated account owner, the
-    /// account's party in the address book or in the file's own instruction, or the file's sender.
+    /// Determines the party that requests a cancellation. Uses the stated account owner if there is one. Otherwise
+    /// looks up the account in the address book, then in the file's instructions, and finally falls back to the file's
+    /// sender.
     pub(super) async fn cancelling_party(
         &self,
         keys: &MessageKeys,

@@ -1,6 +1,8 @@
-//! Lines that settle at once, with their own matching, holds and cancellations.
+//! Executes the trade file lines that settle immediately instead of being queued, including their matching, holds and
+//! cancellations.
 //!
-//! This protocol is frozen: it leaves references on the ledger that older desks read. Add features to queued instructions instead.
+//! This behaviour must not change, because older desks read the references that it writes to the ledger. Add new
+//! features to queued instructions instead.
 
 pub(super) mod execution;
 pub(super) mod receipts;

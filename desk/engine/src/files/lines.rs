@@ -1,7 +1,7 @@
 //! Executes a file's lines concurrently, and reports on them in file order.
 //!
 //! ```text
-//! count references ─► plan the lines that share one, and note what they say ─► plan each line, look it up, and begin it
+//! count references ─► plan and record the lines that share a reference ─► plan, look up and start each line
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,19 +36,20 @@ use crate::model::caller::Caller;
 use crate::model::record::SettlementStatus;
 use crate::settle::settler::Settler;
 
-/// The maximum number of lines in flight, which is enough to fill the transactions of every strategy.
+/// The maximum number of lines in flight. The limit is high enough for every contention strategy to build full
+/// transactions.
 const IN_FLIGHT_MAX: u16 = 4_096;
 /// The number of lines read per call to the blocking thread.
 const LINES_PER_READ: usize = 256;
-/// The number of recent settlements that are searched for a message's trade under a different reference. Equals one
-/// page of the journal.
+/// The maximum number of recent settlements to search when checking whether a message's trade exists under a different
+/// reference. Equals one page of journal search results.
 const COMPARED_SETTLEMENTS_MAX: usize = 10_000;
 
-/// The sender of a file, and the options of the request.
+/// A request to execute a trade file: the caller and the execution options.
 #[derive(Debug)]
 pub(super) struct FileSender {
     pub(super) caller: Arc<dyn Caller>,
-    /// The parties that may own the file.
+    /// The parties on whose behalf the file may have been sent.
     pub(super) owners: Vec<Party>,
     pub(super) dry_run: bool,
     pub(super) queue: bool,
@@ -78,7 +79,7 @@ pub(super) struct FileSession {
     pub(super) dry_run: bool,
     pub(super) queue_mode: QueueMode,
     pub(super) source_file: SourceFile,
-    /// The runner's planner, or a version without side effects in a dry run.
+    /// The planner for this file's lines. In a dry run, the planner has no side effects.
     pub(super) planner: Planner,
     pub(super) started_at: LogTime,
     pub(super) properties: FileProperties,
@@ -262,8 +263,8 @@ impl FileSession {
         }
     }
 
-    /// Plans the lines and looks up the related lines of the file. Returns each line with the references on which it
-    /// must be ordered.
+    /// Plans a batch of lines and looks up their related lines in the file. Returns each line with the references that
+    /// it may share with other lines, so that lines with the same reference can run in file order.
     pub(super) async fn prepare(
         &self,
         read: Vec<(FileLine, bool)>,
@@ -296,14 +297,15 @@ impl FileSession {
         let mut planned = self.with_index(look_up).await?;
         Box::pin(self.find_queued(&mut planned)).await?;
         if planned.iter().any(|(line, _)| LineStop::for_line(line).is_some()) {
-            // Another desk may have proposed these trades while the file was being processed.
+            // Wait for the journal to catch up with the ledger before applying holds and cancellations, because another
+            // desk may have proposed these trades while the file was being processed.
             self.runner.matcher.follower().until_current().await?;
         }
         Ok(planned)
     }
 
-    /// Runs the queueing phases of a queued file, which precede the reports. Stops early if the report receiver is
-    /// dropped.
+    /// Applies a file's holds, cancellations, amendments and new instructions to the instruction queue, before any line
+    /// is reported. Stops early if the report receiver is dropped.
     async fn queue_all(&self, source: &LineSource, started: &mpsc::Sender<StartedLine>) -> Result<(), Problem> {
         if self.queue_mode == QueueMode::Immediate || self.dry_run {
             return Ok(());
@@ -321,8 +323,8 @@ impl FileSession {
         Ok(())
     }
 
-    /// Starts each line as soon as it gets a permit. Returns at the end of the file, or when the report receiver is
-    /// dropped.
+    /// Starts executing each line as soon as the concurrency limit allows. Returns at the end of the file, or when the
+    /// report receiver is dropped.
     async fn start_lines(
         self: &Arc<Self>,
         mut lines: FileLines<SpoolReader>,
@@ -353,7 +355,8 @@ impl FileSession {
                 }
                 let earlier: Vec<CancellationToken> =
                     names.iter().filter_map(|name| completions.get(name).cloned()).collect();
-                // an acceptance may wait for its proposal in a later line
+                // Do not make later lines wait for an acceptance, because the acceptance may itself be waiting for a
+                // proposal in a later line.
                 let completion =
                     (!names.is_empty() && !line.plan.as_ref().is_ok_and(LinePlan::only_accepts)).then(|| {
                         let completion = CancellationToken::new();
@@ -380,7 +383,8 @@ impl FileSession {
             started?.await.map_err(|join_error| Problem::new(ProblemKind::Internal, join_error.to_string()))?;
         let had_insufficient_funds = matches!(report.error, Some(EngineError::Insufficient(_)))
             || report.reason == Some(LineReason::CounterpartyInsufficientFunds);
-        // Do not retry a proposal after the line that withdraws it.
+        // Do not retry a proposal if another line accepts, rejects or withdraws it, because the proposal may already
+        // have been withdrawn.
         Ok(if had_insufficient_funds && has_settled && line.response_line.is_none() {
             self.execute_and_report(&line).await
         } else {

@@ -15,7 +15,7 @@ use utoipa::ToSchema;
 use crate::base::disk::DeskDisk;
 use crate::base::error::{EngineError, disk_failed};
 
-/// The reserved name that disables mappings, including the mapping saved for the file's header.
+/// The reserved mapping name that disables all saved column mappings, including one that matches the file's header.
 pub(super) const NO_MAPPING: &str = "none";
 const NAME_BYTES_MAX: usize = 64;
 /// The maximum size of the mappings file, which is enough for a few thousand mappings.
@@ -30,13 +30,13 @@ pub struct SavedMapping {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schema(required)]
     pub name: String,
-    /// The mapping is applied automatically to files with exactly these headings.
+    /// The column headings of the files to which this mapping is applied automatically. They must match exactly.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub header: Vec<String>,
-    /// `point` or `comma`.
+    /// The decimal separator of amounts: `point` or `comma`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub decimal_mark: Option<String>,
-    /// `dmy` or `mdy`.
+    /// The order of day and month in dates: `dmy` or `mdy`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub date_order: Option<String>,
     /// The name of the workbook sheet.
@@ -48,7 +48,8 @@ pub struct SavedMapping {
     /// Which value to use if a sheet displays rounded numbers: `stored` or `shown`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub number_cells: Option<String>,
-    /// Set to `ignore` to read rows even if a title above them suggests that they should not settle.
+    /// How to treat title rows above the table. With `ignore`, rows are read even if a title suggests that they should
+    /// not settle.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub titles: Option<String>,
     /// The meaning of each heading, such as `party`, `net_amount` or `ignore`.
@@ -137,7 +138,7 @@ impl Mappings {
     /// Returns all saved mappings, sorted by name.
     ///
     /// # Errors
-    /// If the file cannot be read, or is invalid.
+    /// Fails if the mappings file cannot be read or is invalid.
     pub fn all(&self) -> Result<Vec<SavedMapping>, Problem> {
         self.parse_file(&self.read_text()?)
     }

@@ -38,9 +38,9 @@ pub(super) struct LinePlan {
 #[derive(Debug)]
 pub(super) enum LineWork {
     Instruct(Instruction),
-    /// The sides that the caller acts for: one or both.
+    /// Settles a trade. Contains the one or two sides for which the caller acts.
     Trade(Vec<TradeSide>),
-    /// Only checks whether the payer has delivered under this reference.
+    /// Checks whether the payer has delivered the leg under the given reference, without submitting a transaction.
     AwaitDelivery(Leg, SettlementReference),
     /// Cancels an earlier instruction of this party.
     Cancel(Party),
@@ -127,7 +127,7 @@ pub(crate) fn resolve_asset(book: &AddressBook, name: &str) -> Result<AssetType,
     })
 }
 
-/// Turns lines into plans.
+/// Resolves the names and amounts in trade file lines, and builds a [`LinePlan`] for each line.
 #[derive(Debug, Clone)]
 pub(crate) struct Planner {
     names: Arc<Names>,
@@ -151,7 +151,7 @@ impl Planner {
         }
     }
 
-    /// Returns a planner for dry runs, which does not record the names that it resolves.
+    /// Returns a planner for dry runs, which resolves lines without recording anything.
     pub(super) fn for_dry_run(&self) -> Self {
         Self { resolver: Arc::new(self.resolver.for_dry_run()), ..self.clone() }
     }

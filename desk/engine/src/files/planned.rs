@@ -29,27 +29,29 @@ pub(super) struct PlannedLine {
     pub(super) queued_terms: QueuedTerms,
     /// Whether the line should be queued, if it is not queued already.
     pub(super) is_queueable: bool,
-    /// The party and number of each queued instruction that has one of the line's references.
+    /// The queued instructions that use one of this line's references, as `(party, instruction number)`.
     pub(super) queued_instructions: Vec<(Party, u64)>,
-    /// The number of the last line that amends this line's reference.
+    /// The number of the last line in the file that amends the instruction with this line's reference.
     pub(super) amended_by: Option<u64>,
-    /// The rows that this line amends. Empty unless `amended_by` is this line.
+    /// The merged optional fields of the rows that this line amends. Empty unless this line is the last amendment of
+    /// its reference.
     pub(super) amended_rows: AmendedRows,
-    /// The line's identity for each party that it acts for.
+    /// The party and references that identify this line, with one entry for each party that the line acts for.
     pub(super) identities: Vec<LineIdentity>,
     pub(super) related_lines: RelatedLines,
     pub(super) counterpart: Option<Counterpart>,
     /// The number of the line that accepts, rejects or withdraws this line's proposal.
     pub(super) response_line: Option<u64>,
-    /// Whether an earlier file has cancelled or held any reference at this desk.
+    /// Whether the desk's journal contains any hold or cancellation. If not, the lookups for this line can be skipped.
     pub(super) may_be_stopped: bool,
-    /// Whether any message has made a delivery for a trade at this desk.
+    /// Whether the desk's journal contains any delivery that an ISO 20022 message made for a trade. If not, the check
+    /// for a duplicate delivery can be skipped.
     pub(super) may_be_delivered: bool,
 }
 
 impl PlannedLine {
-    /// Returns how the line uses its reference. Returns `None` for a due line of a party that the caller cannot act
-    /// for, because such a line conflicts with nothing.
+    /// Returns the line's effect on the instruction with its reference, such as settling or cancelling it. Returns
+    /// `None` for a due line whose party the caller cannot act for, because that line cannot conflict with other lines.
     pub(super) fn reference_use(&self) -> Option<ReferenceUse> {
         Some(match self.due {
             LineDue::Cancelled => ReferenceUse::Cancels,
@@ -72,7 +74,8 @@ impl PlannedLine {
         self.message.as_ref().is_some_and(|message| message.cancelled.is_some())
     }
 
-    /// The reference that a cancellation would name.
+    /// Returns the reference by which a cancellation identifies this line: a message's `TxId`, or else the row's
+    /// reference.
     pub(super) fn own_reference(&self) -> Option<&str> {
         self.message.as_ref().map(|message| message.instruction.as_str()).or(self.reference.as_deref())
     }
@@ -120,7 +123,8 @@ impl FileSession {
         };
         let (plan, identities) =
             planned.await.map_or_else(|error| (Err(error), Vec::new()), |(plan, identities)| (Ok(plan), identities));
-        // A rejected request cancels nothing. It only holds the instructions in its own file.
+        // Treat a rejected cancellation request as a hold. It cancels nothing, but prevents the matching instructions
+        // in the same file from settling.
         let due = if canceller.is_some() && plan.is_err() { LineDue::Held } else { due };
         message.iter_mut().for_each(|message| message.additional_names = Vec::new());
         PlannedLine {
@@ -145,13 +149,14 @@ impl FileSession {
         }
     }
 
-    /// Whether `instant` had passed when the file started, and log time has reached it too.
+    /// Whether `instant` had passed when the file's execution started, and the ledger's log time has also reached it.
     pub(super) async fn is_time_reached(&self, instant: LogTime) -> bool {
         let calendar = self.runner.instruction_service.calendar();
         instant <= self.started_at && calendar.advance_to(instant).await.is_ok() && instant <= calendar.ledger_time()
     }
 
-    /// Returns the identity of a message's line. A message acts for only one party.
+    /// Returns the party and references of an ISO 20022 message. The result has at most one entry, because a message
+    /// acts for only one party.
     async fn message_identities(
         &self,
         plan: &LinePlan,
@@ -234,14 +239,15 @@ impl FileSession {
     }
 }
 
-/// Fails if a row is on the ledger under the text of another column, which an earlier release or mapping used as the
-/// reference. Such a row could be either a resubmission or a new row with an equal cell.
+/// Fails if this row was sent before with its reference taken from a different column, by an older desk version or
+/// another column mapping. The desk then cannot tell a resubmission from a new trade.
 fn expect_same_reference_column(
     reference: &str,
     earlier: &[String],
     identities: &[LineIdentity],
 ) -> Result<(), EngineError> {
-    // a misread encoding changes neither digits nor plain ASCII
+    // Tolerate a reference that was previously decoded with the wrong character encoding. That affects only non-ASCII
+    // references, and leaves their digits unchanged.
     let digits = |text: &str| text.chars().filter(char::is_ascii_digit).collect::<String>();
     let is_misread = |text: &str| !reference.is_ascii() && digits(text) == digits(reference);
     let is_used = |text: &str| identities.iter().any(|name| look_alike(name.trade.as_str(), text));

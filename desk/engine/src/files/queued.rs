@@ -1,14 +1,14 @@
 //! Turns file lines into queued instructions.
 //!
 //! ```text
-//! holds and cancellations ─► amendments ─► new instructions and releases ─► wait until they rest ─► each line's report
+//! holds and cancellations ─► amendments ─► new instructions and releases ─► wait until idle ─► line reports
 //! ```
-//! Each phase scans the whole file, so that nothing settles that a later line stops, and a line is reported only after
-//! later lines have supplied its funds. Every phase is idempotent. The reporting phase retries whatever failed earlier,
-//! and so obtains the error.
+//! Each phase scans the whole file. As a result, a line cannot settle if a later line holds or cancels it, and a line
+//! is reported only after later lines have supplied its funds. Every phase is idempotent. The reporting phase retries
+//! each failed step to obtain its error.
 //!
-//! A line whose reference is already queued is treated as queued in any file. A line that was started unqueued
-//! continues unqueued.
+//! If a line's reference belongs to a queued instruction, the line is handled by the queue even if its file is not
+//! queued. A line that began settling outside the queue continues outside the queue.
 
 mod approval;
 mod request;
@@ -31,7 +31,8 @@ use crate::instructions::LineRequest;
 use crate::model::reference_forms::parse_reference_forms;
 use crate::model::request::{QueuedChange, QueuedRequest};
 
-/// The number of lines that are queued together, so that their priorities apply among them.
+/// The number of lines that are added to the queue as one batch, so that higher-priority lines in the batch settle
+/// first.
 const ADMISSION_BATCH_LINES_MAX: usize = 1_024;
 /// The maximum number of lines whose changes or checks run concurrently.
 const CONCURRENT_LINES_MAX: usize = 256;
@@ -47,7 +48,7 @@ pub(super) enum QueueMode {
     ForApproval,
 }
 
-/// One scan over a queued file, before its lines are reported.
+/// A phase of queueing a file's lines. Each phase scans the whole file, and all phases run before any line is reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum QueuePhase {
     Stop,
@@ -70,8 +71,8 @@ impl PlannedLine {
         self.due == LineDue::Cancelled || matches!(self.related_lines.stop, Some((_, ReferenceUse::Cancels)))
     }
 
-    /// Whether the line is put on hold by itself or by another line. An unreadable hold does not count, because any
-    /// cell may have been mistaken for its reference.
+    /// Whether this line, or another line with the same reference, requests a hold. The line's own hold is ignored if
+    /// the line is invalid, because the wrong cell may have been read as its reference.
     fn is_held(&self) -> bool {
         (self.due == LineDue::Held && self.plan.is_ok())
             || matches!(self.related_lines.stop, Some((_, ReferenceUse::Holds)))
@@ -89,7 +90,7 @@ impl PlannedLine {
 }
 
 impl FileSession {
-    /// Attaches to each line the queued instructions that have its references.
+    /// Looks up the queued instructions that use each line's references, and stores them in the line.
     pub(super) async fn find_queued(&self, lines: &mut [(PlannedLine, Vec<String>)]) -> Result<(), Problem> {
         let can_be_queued =
             |line: &PlannedLine| line.plan.as_ref().is_ok_and(|plan| !matches!(plan.work, LineWork::AwaitDelivery(..)));
@@ -109,7 +110,8 @@ impl FileSession {
                     .zip(&mut numbers)
                     .filter_map(|(name, number)| Some((name.party, number?)))
                     .collect();
-                // A caller that may not act for a party must learn nothing about the party's instructions.
+                // Remove the instructions of parties that the caller may not act for, so that the caller learns nothing
+                // about them.
                 line.queued_instructions.retain(|(party, _)| self.caller.may_act_for(party).is_ok());
             }
             if line.identities.is_empty()
@@ -135,7 +137,7 @@ impl FileSession {
         Ok(())
     }
 
-    /// Finds the queued instructions for a line of which only the reference is known.
+    /// Finds a line's queued instructions by its reference alone. Used for a cancellation row or an invalid line.
     async fn queued_by_reference(&self, line: &PlannedLine) -> Result<Vec<(Party, u64)>, Problem> {
         let reference = line.own_reference().and_then(|text| parse_reference_forms("reference", text).ok());
         let Some(reference): Option<SettlementReference> = reference.map(|forms| forms.plain().clone()) else {
@@ -150,8 +152,8 @@ impl FileSession {
         Ok(queued)
     }
 
-    /// Runs one phase over the file, and returns the numbers of the instructions that it found or queued. A line's
-    /// errors are left to its report.
+    /// Runs one queueing phase over the whole file, and returns the numbers of the instructions that it found or
+    /// queued. Errors of individual lines are ignored here and reported later.
     pub(super) async fn run_queue_phase(
         &self,
         phase: QueuePhase,
@@ -247,8 +249,8 @@ impl FileSession {
                     ))
                     .await
                     {
-                        // The instruction has settled, as its report will say. Only a line that requests a cancellation
-                        // fails.
+                        // Ignore the error if the instruction has already finished, because the report shows its final
+                        // state. Only a line that itself requests a cancellation fails in that case.
                         Err(EngineError::InstructionEnded(_)) if is_stop && line.due != LineDue::Cancelled => {}
                         result => result.map(|()| applied.push(change))?,
                     }
@@ -328,7 +330,8 @@ impl FileSession {
         Ok(true)
     }
 
-    /// In a queued file, reports a line that was cancelled before it was queued as `cancelled` too.
+    /// Adjusts the report of a line that was not queued although its file was. A cancelled line gets the status
+    /// `cancelled`, and any other `not due` line gets the remark "not queued".
     pub(super) fn with_queued_status(&self, mut report: LineReport) -> LineReport {
         if self.queue_mode == QueueMode::Requested && report.status == LineStatus::NotDue {
             match report.reason == Some(LineReason::Cancelled) {

@@ -32,7 +32,7 @@ const TABLES: &str = "
     -- the last line that amends each
     CREATE TABLE amended (name TEXT, party BLOB, line INTEGER NOT NULL, PRIMARY KEY (name, party)) WITHOUT ROWID;";
 
-/// The effect that a line has on the instruction with its reference.
+/// The effect of a file line on the instruction that its reference identifies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReferenceUse {
     Settles,
@@ -45,11 +45,12 @@ pub(super) enum ReferenceUse {
 /// The other lines of a file that have the same reference as a given line.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct RelatedLines {
-    /// The line with the strongest stop: a cancellation, then a hold, then a delay.
+    /// The number and effect of the line that prevents settlement. A cancellation takes precedence over a hold, and a
+    /// hold over a postponement.
     pub(super) stop: Option<(u64, ReferenceUse)>,
-    /// A line that has different content, or is unreadable.
+    /// The number of a line that has the same reference, but has different content or is unreadable.
     pub(super) conflicting: Option<u64>,
-    /// The first line with identical content.
+    /// The number of the first line that has the same reference and identical content.
     pub(super) identical: Option<u64>,
 }
 
@@ -82,7 +83,7 @@ impl FileIndex {
         Ok(Self(connection))
     }
 
-    /// Counts the lines with each reference, and records the proposals that lines respond to.
+    /// Counts the lines that use each reference, and records which proposals the file accepts, rejects or withdraws.
     pub(super) fn count_references(&self, lines: FileLines<SpoolReader>) -> Result<FileProperties, Problem> {
         let mut properties = FileProperties::default();
         for line in lines {
@@ -116,7 +117,7 @@ impl FileIndex {
         line_references(line).into_iter().try_fold(false, |found, name| Ok(found || query.exists([name])?))
     }
 
-    /// Records how a line uses its references.
+    /// Records in the index the line's effect on each of its references, such as settling, holding or cancelling.
     pub(super) fn record_line(&self, line: &PlannedLine) -> rusqlite::Result<()> {
         let Some(kind) = line.reference_use() else { return Ok(()) };
         let content = if kind == ReferenceUse::Settles { content_hash(line) } else { [0; 32] };
@@ -204,7 +205,7 @@ impl ReferenceUse {
     }
 }
 
-/// The references that a line may use up, as text.
+/// Returns the normalised text of each reference that a line may consume on the ledger.
 pub(super) fn line_references(line: &FileLine) -> Vec<String> {
     let other = match (&line.message, &line.order) {
         (Some(message), _) => Some(&message.instruction),
@@ -224,7 +225,7 @@ pub(super) fn hash_legs(legs: &[Leg], extra: &str) -> [u8; 32] {
     blake3::hash(&parts.concat()).into()
 }
 
-/// Hashes the content in which two lines with the same reference must agree.
+/// Hashes a line's content, to check whether two lines with the same reference agree.
 pub(super) fn content_hash(line: &PlannedLine) -> [u8; 32] {
     match &line.plan {
         Ok(plan) if plan.legs.is_empty() => hash_legs(&[], &plan.description),

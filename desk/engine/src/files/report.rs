@@ -41,13 +41,13 @@ pub struct LineReport {
     pub settlement: Option<SettlementView>,
     /// Whether the line had already settled. Set only in a dry run.
     pub has_settled_before: bool,
-    /// Reasons why the line's reference may have settled before, although no record of that is retained.
+    /// Warnings that the line may be a duplicate, because an earlier use of its reference could be in pruned history.
     pub warnings: Vec<String>,
     /// The error, if the line failed.
     pub error: Option<EngineError>,
     /// Why the line has not settled. Determines the ISO 20022 reason code.
     pub reason: Option<LineReason>,
-    /// How the columns or elements were read. Only the first report on a file has it.
+    /// How the file's columns or XML elements were interpreted. Set only in the report on the file's first line.
     pub reading: Option<Box<ReadingReport>>,
     /// The totals that the whole file would move. Set only in the last report of a dry run, and only on request.
     pub sums: Option<Vec<FileSumView>>,
@@ -142,8 +142,8 @@ impl LineReport {
         self.description = self.description.take().map(|sentence| format!("{sentence} ({remark})"));
     }
 
-    /// Flags a hold that applies only at this desk. Called for every report, so that a hold without a ledger marker
-    /// never appears to bind other desks.
+    /// Sets `local_only` if the line's hold is not recorded on the ledger. Called for every report, so that no report
+    /// wrongly suggests that other desks will honour the hold.
     pub(super) fn mark_if_local(&mut self) {
         match &self.instruction {
             Some(queued) => self.local_only |= queued.local_only,
@@ -191,7 +191,7 @@ pub struct ResponseFile {
     pub extension: &'static str,
     disk: Arc<dyn DeskDisk>,
     zone: DeskTimeZone,
-    /// `None` after a failure.
+    /// The writer that formats the response, or `None` after a write has failed.
     writer: Option<Box<ResponseWriter<SpoolReader>>>,
 }
 
@@ -212,7 +212,7 @@ impl ResponseFile {
         })
     }
 
-    /// Returns the next bytes of the response. Must be called with every report, in line order.
+    /// Formats `reports` and returns the next bytes of the response. Every report must be passed, in line order.
     pub async fn add(&mut self, reports: &[LineReport]) -> Result<Bytes, Problem> {
         let outcomes: Vec<LineOutcome> = reports.iter().map(|report| report.outcome(self.zone)).collect();
         let mut writer =

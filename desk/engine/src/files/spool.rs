@@ -16,13 +16,13 @@ use seams::saturating;
 use crate::base::disk::{DeskDisk, ScratchFile};
 use crate::base::error::disk_failed;
 
-/// The largest file, in bytes: some ten million rows, or half a million messages.
+/// The maximum size of an uploaded file in bytes, which is about ten million rows or half a million messages.
 const FILE_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 /// The number of bytes read per call to the blocking thread.
 const CHUNK_BYTES: u64 = 256 * 1024;
 /// The size of the write buffer.
 const WRITE_BUFFER_BYTES: usize = 64 * 1024;
-/// How long an upload may pause.
+/// How long an upload may send no data before it fails.
 const UPLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An immutable temporary file. Clones share the file, and can read it concurrently.
@@ -57,7 +57,7 @@ impl SpooledFile {
     }
 }
 
-/// Keeps files in the data directory while they are in use.
+/// Temporary storage in the data directory for uploaded and generated files.
 #[derive(Debug)]
 pub struct Spool {
     client: Client,
@@ -120,7 +120,7 @@ impl Spool {
         &self.disk
     }
 
-    /// A new name for a file that is removed as soon as it is open.
+    /// Returns a random path for a temporary file, which is unlinked as soon as it has been opened.
     pub(super) fn scratch_path(&self) -> PathBuf {
         self.directory.join(format!("file-{:016x}.tmp", self.client.nonce()))
     }

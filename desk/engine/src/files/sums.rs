@@ -15,7 +15,8 @@ use crate::history::names::Names;
 use crate::model::instruction::InstructionAction;
 use crate::model::visibility::Visibility;
 
-/// The maximum number of party and asset pairs in a preview. A file may name millions.
+/// The maximum number of (party, asset) totals in a dry run. The limit bounds memory, because a file may contain
+/// millions of pairs.
 const SUMS_MAX: usize = 10_000;
 
 /// One party's totals for one asset, across the lines that a file would execute.
@@ -24,7 +25,7 @@ const SUMS_MAX: usize = 10_000;
 pub struct FileSumView {
     /// A party whose key the desk holds, and that the caller is allowed to see.
     pub party: String,
-    /// The asset, as written in amounts.
+    /// The asset's name as it appears in amounts, such as `USD`.
     pub asset: String,
     /// The total to deliver, such as `1000.50 USD`.
     pub delivers: String,
@@ -56,8 +57,8 @@ impl LineMovement {
     }
 }
 
-/// Returns a line's movements for the parties that it acts for, and for the receiver of a payment. Each side of a trade
-/// therefore counts once.
+/// Returns the amounts that a line delivers and receives. Includes only the parties that the line acts for and the
+/// receiver of a payment, so that each side of a trade is counted once.
 pub(super) fn movements_of(line: &PlannedLine, plan: &LinePlan) -> Vec<LineMovement> {
     use LineMovement::{Delivers, Receives};
     let acts_for = |party: Party| line.identities.iter().any(|name| name.party == party);

@@ -1,8 +1,8 @@
 //! Reads and writes amounts such as `1000.50 USD`, with the decimals that the asset's issuer has given.
 //!
-//! A number without a decimal point means minor units while its asset has no description, and whole units afterwards.
-//! So that the same text never changes meaning, a decimal point is required if the ledger or this desk knows that the
-//! asset was once counted in minor units.
+//! A number without a decimal point means minor units until the issuer publishes an asset description, which sets the
+//! decimals. Afterwards it means whole units. So that the same text never changes meaning, a decimal point is required
+//! if the ledger or this desk knows that the asset was once counted in minor units.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::Display;
@@ -27,16 +27,19 @@ use crate::model::record::SettlementRecord;
 
 /// How long the absence of an asset description is cached, unless a caller expires it sooner.
 const UNDESCRIBED_TTL: Duration = Duration::from_secs(1);
-/// The cache is cleared at this size, because any party can send new assets to the desk's parties.
+/// The number of entries at which the asset cache is cleared. The cache needs a limit, because anybody can send new
+/// assets to the desk's parties.
 const CACHED_ASSETS_MAX: usize = 100_000;
 
 #[derive(Debug, Clone)]
 struct CachedAsset {
     status: AssetStatus,
-    /// Whether this desk has read amounts of the asset in minor units, because the asset had no description.
+    /// Whether this desk has ever parsed an amount of the asset as minor units, because the issuer had not yet
+    /// published its decimals.
     was_counted_in_minor_units: bool,
     fetched_at: Instant,
-    /// The value of [`Assets::generation`] when the ledger was queried.
+    /// The cache's invalidation count when this entry was fetched. An entry without an asset description is stale once
+    /// the count changes.
     generation: u64,
 }
 
@@ -73,15 +76,16 @@ impl CachedAsset {
     }
 }
 
-/// The decimals of the assets in one listing. The cache cannot serve a listing, because any request expires its undescribed assets.
+/// A snapshot of the decimal places of several assets, used to format a list of amounts. The shared cache is
+/// unsuitable, because any concurrent request can invalidate its entries for assets without a description.
 #[derive(Debug)]
 pub struct AssetDecimals(BTreeMap<AssetType, u8>);
 
 impl AssetDecimals {
-    /// The decimals of an asset, or 0 if it has no description.
+    /// Returns an asset's number of decimal places, or 0 if its issuer has not published an asset description.
     ///
     /// # Panics
-    /// If the asset was not looked up.
+    /// Panics if the asset is not in this snapshot.
     #[must_use]
     pub fn for_asset(&self, asset: &AssetType) -> u8 {
         self.0[asset]
@@ -95,7 +99,7 @@ pub struct Assets {
     journal: Arc<Journal>,
     names: Arc<Names>,
     cache: Mutex<HashMap<AssetType, CachedAsset>>,
-    /// Counts the calls of [`Self::expire`].
+    /// The number of times that [`Self::expire`] has invalidated the cache entries of assets without a description.
     generation: AtomicU64,
     queries: RefCountedMap<SharedRead<Result<CachedAsset, Problem>>>,
 }
@@ -112,25 +116,27 @@ impl Assets {
         })
     }
 
-    /// Expires the cache entries of undescribed assets. Call this before a request that reads or writes amounts, so
-    /// that the request sees every description acknowledged earlier. Single instructions refresh their own assets.
+    /// Invalidates the cache entries of assets that have no asset description. Call this before a request that parses
+    /// or formats amounts, so that the request sees every description committed earlier. A single instruction does not
+    /// need this, because it refreshes its own assets.
     pub fn expire(&self) {
         self.generation.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Clears the whole cache, including descriptions. Called after an outage, because rolled-back disks may be missing
-    /// a description even if they have all events.
+    /// Clears the whole asset cache. Called after an outage, because a disk rollback on the nodes may have removed an
+    /// asset description without affecting any event in the journal.
     pub(crate) fn clear_cache(&self) {
         self.cache.lock().clear();
     }
 
-    /// Returns the issuer's description of an asset. `None` may be a second out of date, but is newer than the last
-    /// [`Self::expire`].
+    /// Returns the issuer's description of an asset. A result of `None` may be up to a second old, but never predates
+    /// the last call to [`Self::expire`].
     pub async fn description(&self, asset: &AssetType) -> Result<Option<AssetDescription>, Problem> {
         Ok(self.get_or_fetch(asset).await?.status.description)
     }
 
-    /// Looks up assets concurrently. Listings must use this, because anybody can send a party hundreds of assets.
+    /// Looks up the decimal places of `assets` concurrently. Use this method for lists, because anybody can send a
+    /// party hundreds of different assets.
     pub async fn decimals(&self, assets: BTreeSet<AssetType>) -> Result<AssetDecimals, Problem> {
         let look_up = |asset: AssetType| async move {
             self.get_or_fetch(&asset).await.map(|cached| (asset, cached.decimals().unwrap_or_default()))
@@ -149,12 +155,13 @@ impl Assets {
         self.current_status(asset).await.map(drop)
     }
 
-    /// Whether [`Self::amount`] refuses a number of this asset that has no decimal point.
+    /// Whether amounts of this asset must be written with a decimal point to be accepted by [`Self::amount`].
     pub async fn needs_decimal_point(&self, asset: &AssetType) -> Result<bool, Problem> {
         Ok(self.get_or_fetch(asset).await?.needs_decimal_point())
     }
 
-    /// Reads `1000.50 USD` or `USD 1000.50`. An asset without a description is counted in minor units.
+    /// Parses an amount such as `1000.50 USD` or `USD 1000.50`. If the issuer has not published the asset's decimals,
+    /// the number is in minor units.
     ///
     /// # Errors
     /// Fails if the text is invalid or ambiguous, no node responds, or the journal fails.
@@ -172,9 +179,11 @@ impl Assets {
         let (number, asset) = self.parse_number_and_asset(field, text)?;
         let mut cached = self.get_or_fetch(&asset).await?;
         let may_be_outdated = match cached.decimals() {
-            // The sender may know of a very recent description, unless the sender is still counting in minor units.
+            // Fetch the asset again, because the sender may rely on decimals that were only just published. Skip this
+            // if the amount is still written in minor units, as earlier amounts were.
             None => !cached.was_counted_in_minor_units || number.has_point(),
-            // A node may have been upgraded since the status was cached.
+            // Fetch a stale status again before refusing the amount, because an upgraded node may now know whether the
+            // asset was ever counted in minor units.
             Some(_) => {
                 cached.status.undescribed_use == UndescribedUse::Unknown
                     && cached.needs_decimal_point()
@@ -197,13 +206,13 @@ impl Assets {
         Ok((asset, quantity))
     }
 
-    /// Writes minor units as [`Self::amount`] reads them.
+    /// Formats a quantity of minor units as text, such as `1000.50 USD`, that [`Self::amount`] can parse.
     pub async fn amount_text(&self, asset: &AssetType, minor_units: impl Display) -> Result<String, Problem> {
         let decimals = self.get_or_fetch(asset).await?.decimals().unwrap_or_default();
         Ok(self.amount_text_with(decimals, asset, minor_units))
     }
 
-    /// As [`Self::amount_text`], with decimals that were already looked up.
+    /// Formats a quantity of minor units as text, such as `1000.50 USD`, with the given number of decimal places.
     pub fn amount_text_with(&self, decimals: u8, asset: &AssetType, minor_units: impl Display) -> String {
         format!("{} {}", with_decimals(&minor_units, decimals), self.names.book().asset_text(asset))
     }
@@ -227,15 +236,17 @@ impl Assets {
         }
     }
 
-    /// Whether an asset has neither been described nor used by now.
+    /// Whether an asset has no asset description and has never been used on the ledger.
     pub(crate) async fn is_undescribed_and_unused(&self, asset: &AssetType) -> Result<bool, Problem> {
         let status = self.current_status(asset).await?;
         Ok(status.description.is_none() && status.undescribed_use == UndescribedUse::Unused)
     }
 
-    /// For an amount that was refused as ambiguous, returns its earlier meaning, written with a decimal point, and the
-    /// log position until which that meaning applied, if the ledger reported it. If no use before the description is
-    /// known, earlier releases read whole units.
+    /// Returns how the desk used to interpret an amount that it now refuses as ambiguous, such as `5 USD`.
+    ///
+    /// The result is the amount rewritten with a decimal point, and the log position up to which that interpretation
+    /// applied, if known. The number meant minor units if the asset is known to have been used before it had decimals,
+    /// and otherwise whole units, as in older desk versions.
     pub(crate) fn earlier_meaning(&self, text: &str) -> Option<(String, Option<Sequence>)> {
         let (number, asset) = self.parse_number_and_asset("amount", text).ok()?;
         let cached = self.cache.lock().get(&asset).filter(|cached| cached.needs_decimal_point()).cloned()?;
@@ -249,7 +260,7 @@ impl Assets {
         ))
     }
 
-    /// The asset of an amount such as `0.00 USD`, which [`Self::amount`] refuses.
+    /// Returns the asset if `text` is a zero amount such as `0.00 USD`, which [`Self::amount`] refuses to parse.
     pub(crate) fn asset_of_zero(&self, text: &str) -> Option<AssetType> {
         let (number, asset) = self.names.split_amount("amount", text).ok()?;
         let is_zero = number.starts_with('0') && number.replacen('.', "", 1).bytes().all(|digit| digit == b'0');
@@ -276,12 +287,13 @@ impl Assets {
             .cloned();
         match cached {
             Some(cached) => Ok(cached),
-            // boxed, so that the rare call does not enlarge the task of every instruction
+            // Box this rarely needed future, so that it does not enlarge the task of every instruction.
             None => Box::pin(self.fetch(asset)).await,
         }
     }
 
-    /// Returns the response to a query that is sent after this call started. At most one query per asset is in flight.
+    /// Fetches the asset's status with a ledger query that starts after this call. Concurrent callers share queries, so
+    /// at most one query per asset is in flight.
     async fn fetch(&self, asset: &AssetType) -> Result<CachedAsset, Problem> {
         let queries = self.queries.acquire(*blake3::hash(&ledger::identifier::canonical_bytes(asset)).as_bytes());
         queries.fetch(self.query(asset)).await
@@ -306,8 +318,8 @@ impl Assets {
         Ok(cached)
     }
 
-    /// Reads an asset's status. Nodes with older binaries report only the description. Detecting such nodes is slow, so
-    /// it is not repeated while the asset has no description.
+    /// Fetches an asset's status, or only its asset description if the nodes are too old to report a status. Detecting
+    /// old nodes is slow, so the detection is not repeated while the asset has no description.
     async fn status(&self, asset: &AssetType, previous: Option<&AssetStatus>) -> Result<AssetStatus, Problem> {
         let mut status = AssetStatus::new(None, None);
         if previous == Some(&status) && self.client.description(asset, Consistency::Linearizable).await?.is_none() {

@@ -25,9 +25,11 @@ use crate::base::recent_activity::RecentActivity;
 use crate::model::calendar::{BusinessDays, DeskTimeZone, SettlementDate};
 use crate::model::marker::{add_marker, marker_reference, single_use_key};
 
-/// A larger difference between two clocks is a wrong clock, not drift.
+/// The clock difference in milliseconds above which the local clock is treated as wrong or as having jumped, rather
+/// than as drifting.
 const CLOCK_JUMP_THRESHOLD_MS: u64 = 60_000;
-/// A local clock that is this close to the last batch's time needs no calibration.
+/// The tolerance for the local clock, in milliseconds. Clock calibration is skipped if the local clock is at least this
+/// close to the last batch's log time.
 const CLOCK_TOLERANCE_MS: u64 = 5_000;
 /// How long a caller waits for the ledger's time to advance.
 const ADVANCE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -89,7 +91,7 @@ impl Calendar {
         self.observe(self.recent_activity.head().map_or(LogTime::ZERO, |head| head.log_time))
     }
 
-    /// The date of [`Self::ledger_time`].
+    /// Returns the current date in the desk's time zone, according to the ledger's log time.
     pub(crate) fn today(&self) -> SettlementDate {
         self.zone().date_at(if is_injected(InjectedBug::TodayByLocalClock) {
             self.client.now()
@@ -119,7 +121,8 @@ impl Calendar {
         }
     }
 
-    /// Makes the ledger's time reach `time`, if that seems to have passed. Check [`Self::ledger_time`] afterwards.
+    /// Tries to advance the ledger's log time to `time`, if the nodes' clocks are estimated to have passed it. Callers
+    /// must check [`Self::ledger_time`] afterwards.
     pub(crate) async fn advance_to(&self, time: LogTime) -> Result<(), Problem> {
         self.advance_if(|| self.ledger_time() < time && time <= self.estimated_time()).await
     }
@@ -186,7 +189,8 @@ impl Calendar {
             Outcome::Refused { problem } | Outcome::Unknown { problem, .. } => return Err(problem.into()),
         };
         self.observe(time);
-        // Use an upper bound, so that the desk queries the ledger too early rather than too late.
+        // Overestimate the ledger's clock by adding the whole round trip, so that the desk queries the ledger too early
+        // rather than too late.
         let (ledger, local_time) = (time.plus_millis(saturating::millis(sent_at.elapsed())), self.client.now());
         let offset_ms = ledger.unix_millis().wrapping_sub(local_time.unix_millis()).cast_signed();
         *self.calibration.lock() = Some(Calibration { measured_at: Instant::now(), local_time, offset_ms });

@@ -32,13 +32,14 @@ pub(crate) use continuity::retained_history_start;
 use continuity::{JournalEnd, LedgerContinuity};
 use resume::Resumption;
 
-/// After this long without a batch, the follower checks whether its node has fallen behind.
+/// How long the follower waits for a batch before it checks whether its node has fallen behind.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before the follower reconnects.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
 /// The maximum number of batches in one journal commit.
 const COMMIT_BATCHES_MAX: usize = 64;
-/// The interval at which progress without events is saved. It can be long, because lost progress is simply reread.
+/// How often the follower saves its position while batches contain no events for the desk. The interval can be long,
+/// because those batches are simply read again after a crash.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a read waits for the journal to catch up with the ledger.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -63,7 +64,7 @@ impl From<Problem> for Interruption {
 
 fn journal_failed(problem: Problem) -> Interruption {
     match problem.kind == ProblemKind::Overloaded {
-        // Another process has locked the journal.
+        // Retry if the journal is only locked by another process.
         true => Interruption::Problem(problem),
         false => Interruption::Fault(DeskFault::Journal(problem)),
     }
@@ -77,16 +78,17 @@ pub struct Follower {
     names: Arc<Names>,
     assets: Arc<Assets>,
     recent_activity: Arc<RecentActivity>,
-    /// The last batch whose events the journal has.
+    /// The number of the last batch whose events have been written to the journal.
     reached_batch: watch::Sender<u64>,
     /// A shared query for the number of the ledger's latest batch.
     latest_batch_query: SharedRead<Result<u64, Problem>>,
-    /// Whether the ledger's history has been verified to extend the journal's.
+    /// Whether the desk has verified that the ledger contains all of the history in the journal.
     is_ledger_verified: watch::Sender<bool>,
-    /// Whether the operator has asserted that the ledger extends the journal, in case the history needed to verify that
-    /// was pruned.
+    /// Whether the operator has asserted that the ledger contains the journal's history. The assertion is used only if
+    /// pruning makes verification impossible.
     is_continuity_assumed: AtomicBool,
-    /// The followed parties whose gaps the journal has recorded.
+    /// The parties whose events the follower is streaming. Any history that is missing for them has already been
+    /// recorded as a journal gap.
     recorded_parties: watch::Sender<BTreeSet<Party>>,
     outage: Mutex<Option<String>>,
     /// When the follower last received a batch, or confirmed that there is no new batch.
@@ -125,7 +127,7 @@ impl Follower {
         })
     }
 
-    /// The last batch whose events the journal has.
+    /// Returns the number of the last batch whose events have been written to the journal.
     pub fn reached_batch(&self) -> u64 {
         *self.reached_batch.borrow()
     }
@@ -144,19 +146,22 @@ impl Follower {
     /// Whether the journal has every payment, proposal and acceptance of `party` in the batches before `before_batch`,
     /// up to [`Self::reached_batch`].
     pub fn has_complete_history(&self, party: &Party, before_batch: u64) -> bool {
-        // A key that the desk has just generated has no history.
+        // Treat the history of a party as complete if the desk has just generated its key, because the party has no
+        // earlier events.
         let is_new = || self.is_verified() && self.names.is_own(party) && !self.names.has_read_access_lapsed(party);
         let is_recorded = self.recorded_parties.borrow().contains(party) || is_new();
         let gaps = self.journal.gaps();
         is_recorded && !gaps.iter().any(|gap| gap.from.batch < before_batch && gap.may_hide_reference_of(party))
     }
 
-    /// Subscribes to the set of followed parties whose gaps the journal has recorded.
+    /// Subscribes to the set of parties whose events the follower is streaming. A party is added only after its missing
+    /// history has been recorded as a journal gap.
     pub(crate) fn watch_recorded_parties(&self) -> watch::Receiver<BTreeSet<Party>> {
         self.recorded_parties.subscribe()
     }
 
-    /// Returns a party without events, whose event stream reports only progress.
+    /// Returns a dummy party that never has events. Subscribing to this party yields a stream that reports only the
+    /// ledger's progress.
     pub(crate) const fn placeholder_party(&self) -> Party {
         self.placeholder_party
     }
@@ -172,7 +177,8 @@ impl Follower {
         let end = JournalEnd { head: Some(head), last_event: None, is_same_incarnation: Some(is_same_incarnation) };
         Ok(match continuity::check(&self.client, &end, newest).await? {
             LedgerContinuity::HasHead => Some(true),
-            // the number of a pruned batch no longer matters
+            // The transactions match, but the batch numbers may differ. Accept this only if the head's batch has been
+            // pruned, because its number then no longer matters.
             LedgerContinuity::HasTransactions => Some(head.batch < retained_history_start(&self.client).await?.batch),
             LedgerContinuity::HasLastEvent | LedgerContinuity::Unverifiable => None,
             LedgerContinuity::Diverged => Some(false),
@@ -189,7 +195,7 @@ impl Follower {
         *self.is_ledger_verified.borrow()
     }
 
-    /// Waits until the journal has a batch.
+    /// Waits until the journal contains the events of all batches up to and including `batch`.
     pub(crate) async fn until_reached(&self, batch: u64) {
         drop(self.reached_batch.subscribe().wait_for(|reached_batch| *reached_batch >= batch).await);
     }
@@ -208,8 +214,8 @@ impl Follower {
         timeout(CATCH_UP_TIMEOUT, self.until_reached(newest)).await.map_err(timeout_error)
     }
 
-    /// Waits briefly for the journal to become current, for a read that needs only the journal. Returns a warning if
-    /// the result may be stale.
+    /// Waits briefly for the journal to catch up with the ledger, and returns a warning if it may still be stale. Used
+    /// by reads that need only the journal.
     pub(crate) async fn staleness_warning(&self) -> Option<String> {
         let is_current = self.outage().is_none() && timeout(CONFIRM_TIMEOUT, self.until_current()).await == Ok(Ok(()));
         (!is_current).then(|| {
@@ -221,7 +227,7 @@ impl Follower {
         })
     }
 
-    /// Waits until the ledger's history has been verified to extend the journal's.
+    /// Waits until the desk has verified that the ledger contains all of the history in the journal.
     pub(crate) async fn until_ledger_is_verified(&self) {
         drop(self.is_ledger_verified.subscribe().wait_for(|is_verified| *is_verified).await);
     }
@@ -280,12 +286,13 @@ impl Follower {
         self.last_contact_at.lock().get_or_insert_with(Instant::now);
         let (mut written_at, mut is_behind) = (Instant::now(), false);
         loop {
-            // The ledger has been assigned its first incarnation, which the journal must record.
+            // Reconnect if the ledger has been assigned its first incarnation id, so that the journal records the id.
             if self.client.ledger_in_use().and_then(|ledger| ledger.incarnation()) != incarnation.incarnation {
                 return Ok(());
             }
             let received = tokio::select! {
-                // Events that the node filtered for the old set of parties are dropped, and requested again.
+                // Check for a change of parties first. Events that the node filtered for the old parties are dropped,
+                // and requested again after reconnecting.
                 biased;
                 _changed = parties.changed() => return Ok(()),
                 received = timeout(IDLE_TIMEOUT, events.next()) => received,
@@ -321,7 +328,8 @@ impl Follower {
             followed.head = Some(head);
             self.reached_batch.send_replace(head.batch);
             *self.last_contact_at.lock() = Some(Instant::now());
-            // Submissions have moved to the leader, which sees a commit a few milliseconds before the other nodes.
+            // Reconnect if the client now submits to another node. That node is the leader, which sees a commit a few
+            // milliseconds before the others.
             if self.client.endpoint_in_use() != endpoint {
                 return Ok(());
             }

@@ -15,8 +15,8 @@ use tokio::time::Instant;
 
 use crate::base::recent_activity::RecentActivity;
 
-/// The pause after a balance computation, as a multiple of its duration, so that an open web UI takes few resources
-/// from instructions.
+/// The pause after a balance computation, as a multiple of the computation's duration. The pause keeps an open web UI
+/// from slowing down instructions.
 const PAUSE_FACTOR: u32 = 9;
 
 /// A party's balance of one asset.
@@ -26,7 +26,7 @@ pub struct HeldAsset {
     pub free: Total,
     /// The amount that is locked by the party's open proposals.
     pub locked: Total,
-    /// When the first and the last lock expire.
+    /// The earliest and latest expiry times of the locked funds, or `None` if nothing is locked.
     pub lock_expiry_range: Option<(LogTime, LogTime)>,
 }
 
@@ -36,7 +36,8 @@ pub type HeldAssets = BTreeMap<AssetType, HeldAsset>;
 /// Running totals of unspent outputs. Stores only 16 bytes per position, because there may be millions.
 #[derive(Debug, Default)]
 struct HoldingTally {
-    /// The first half of each position's output id, which is a hash.
+    /// The first 16 bytes of the output id of each counted position. Output ids are hashes, so the prefix is enough to
+    /// identify a position.
     positions: BTreeSet<u128>,
     /// The sum and the number of each asset's positions.
     free: BTreeMap<AssetType, (Total, usize)>,
@@ -88,7 +89,7 @@ impl HoldingTally {
     }
 }
 
-/// The balances that can be shown without waiting. They are never partial sums.
+/// A party's cached balances, which are available without waiting. They may be stale, but are never partial.
 #[derive(Debug)]
 pub enum CachedBalances {
     /// The balances are current, as far as the desk has followed the ledger.
@@ -109,7 +110,7 @@ struct BalanceCacheEntry {
 #[derive(Debug, Clone)]
 struct BalanceSnapshot {
     balances: Arc<HeldAssets>,
-    /// The ledger's size when the computation started, at `time`.
+    /// The number of transactions in the ledger's log when the balance computation started.
     ledger_size: Sequence,
     time: LogTime,
 }

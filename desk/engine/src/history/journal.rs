@@ -45,12 +45,12 @@ pub struct Journal {
     has_pruned_outcomes: Arc<AtomicBool>,
     has_unnamed_proposals: Arc<AtomicBool>,
     gaps: watch::Sender<Arc<Vec<JournalGap>>>,
-    /// Whether the ledger has been verified to extend the journal. Until then, queries fail.
+    /// Whether the desk has verified that the ledger contains the journal's history. Until then, queries fail.
     is_verified: AtomicBool,
     /// Whether events have been added since the last checkpoint.
     needs_checkpoint: AtomicBool,
-    /// How many times proposals were imported from the ledger's state after a gap, possibly at positions that a reader
-    /// has already passed.
+    /// How many times open proposals were imported from the ledger's state because their events were missing. An import
+    /// may insert records at positions that a reader has already passed.
     adoption_count: AtomicU64,
     markers: Arc<MarkerIndex>,
 }
@@ -92,17 +92,17 @@ impl Journal {
         }))
     }
 
-    /// A page of settlements or of events.
+    /// Returns one page of the settlements or events that match `search`.
     pub async fn search(&self, search: JournalSearch) -> Result<JournalPage, Problem> {
         self.run(move |tables| tables.search(&search)).await
     }
 
-    /// The last events of the settlement that has an event at this position, oldest first.
+    /// Finds the settlement of the event at `position`, and returns that settlement's most recent events, oldest first.
     pub async fn history_of(&self, position: u64) -> Result<Vec<SettlementRecord>, Problem> {
         self.run(move |tables| tables.history_of(position)).await
     }
 
-    /// The first `limit` events with these positions.
+    /// Returns the first `limit` events in the range `positions`.
     pub(crate) async fn events_in(
         &self,
         positions: Range<u64>,
@@ -176,7 +176,7 @@ impl Journal {
         self.is_verified.store(is_verified, Ordering::Relaxed);
     }
 
-    /// Fails unless the ledger has been verified to extend the journal.
+    /// Fails unless the desk has verified that the ledger contains the journal's history.
     pub(crate) fn expect_verified(&self) -> Result<(), Problem> {
         let unknown = || {
             Problem::new(ProblemKind::Starting, "the desk has not yet confirmed that the ledger matches its journal")
@@ -184,7 +184,7 @@ impl Journal {
         self.is_verified.load(Ordering::Relaxed).then_some(()).ok_or_else(unknown)
     }
 
-    /// Adds the events of the next batches.
+    /// Appends the events of the next batches to the journal.
     pub(crate) async fn add(&self, batches: Vec<BatchEvents>) -> Result<(), Problem> {
         let head = batches.last().map(|last| last.head);
         self.add_batches(batches, head).await
@@ -199,7 +199,8 @@ impl Journal {
         self.needs_checkpoint.fetch_or(batches.iter().any(|batch| !batch.events.is_empty()), Ordering::Relaxed);
         let (published, markers) = (self.gaps.clone(), Arc::clone(&self.markers));
         let add = move |tables: &JournalTables<'_>| {
-            // Index the markers within this job, so that a query for an indexed marker runs after its row is written.
+            // Index the markers (on-ledger records of holds and cancellations) inside this job, so that a query for an
+            // indexed marker always runs after its row is written.
             batches.iter().flat_map(|batch| &batch.events).for_each(|event| markers.add(event));
             if tables.add(&batches, head.as_ref())? {
                 published.send_replace(Arc::new(tables.gaps()?));

@@ -18,12 +18,12 @@ use crate::model::visibility::Visibility;
 /// The maximum number of parties that are looked up on the ledger concurrently.
 const CONCURRENT_LOOKUPS_MAX: usize = 16;
 
-/// The settlement of a reference.
+/// A settlement that was found by its reference.
 #[derive(Debug, Clone)]
 pub struct FoundSettlement {
     /// The party that owns the reference.
     pub party: Party,
-    /// The settlement as it is now.
+    /// The current state of the settlement.
     pub record: SettlementRecord,
     /// A warning, if the ledger could not confirm that the record is current.
     pub warning: Option<String>,
@@ -79,7 +79,7 @@ impl Lookup {
     /// through another desk.
     ///
     /// # Errors
-    /// If there is no such settlement, several parties use the reference, or a node or the journal fails.
+    /// Fails if no settlement has the reference, several parties use the reference, or a node or the journal fails.
     pub async fn by_reference(
         &self,
         visibility: &Visibility,
@@ -96,8 +96,8 @@ impl Lookup {
         self.by_reference_form(visibility, forms.plain(), party).await
     }
 
-    /// As [`Self::by_reference`], for a caller that needs the receipt next. The nodes sign while the leader confirms the lookup, which
-    /// saves a round trip.
+    /// Finds a settlement by reference, and concurrently asks the nodes to sign its receipt. This saves a round trip
+    /// for a caller that needs the receipt next.
     pub async fn for_receipt(
         &self,
         visibility: &Visibility,
@@ -114,7 +114,7 @@ impl Lookup {
             self.client.receipt(&record.transaction).await.ok()
         };
         let mut lookup = Box::pin(self.by_reference(visibility, text, party.clone()));
-        // cancelling the request loses nothing: the node keeps the signatures
+        // Cancelling the receipt request loses nothing, because the node caches the signatures.
         tokio::select! {
             biased;
             found = &mut lookup => found,
@@ -147,7 +147,8 @@ impl Lookup {
         }
         match found.as_slice() {
             [] => {
-                // Without a party's read credential, the ledger does not reveal the party's references.
+                // Fail instead of reporting "not found" if a read credential is missing, because the ledger then hides
+                // that party's references.
                 let mut followed = unchecked.iter().filter(|party| self.names.is_followed(party));
                 followed.try_for_each(|party| self.names.expect_readable(party))?;
                 let mut not_found =
@@ -197,7 +198,8 @@ impl Lookup {
         parties
     }
 
-    /// Whether the journal may be missing a reference of the party.
+    /// Whether the journal's history of `party` is incomplete, so that it may be missing references that the party has
+    /// used.
     pub(crate) fn has_gaps(&self, party: &Party) -> bool {
         !self.follower.has_complete_history(party, u64::MAX)
     }
@@ -213,7 +215,7 @@ impl Lookup {
         Ok(found.into_iter().flatten().collect())
     }
 
-    /// The settlement of a party's reference, from the journal or else from the ledger.
+    /// Finds the settlement for which `party` used `reference`. Searches the journal first, and then the ledger.
     pub(crate) async fn find(
         &self,
         party: Party,
@@ -225,7 +227,7 @@ impl Lookup {
         }
     }
 
-    /// As [`Self::find`], with everything that the ledger had acknowledged before the call.
+    /// Waits for the journal to catch up with the ledger, and then finds the settlement with a party's reference.
     pub(crate) async fn find_current(
         &self,
         party: Party,
@@ -235,8 +237,8 @@ impl Lookup {
         self.find(party, reference).await
     }
 
-    /// Like [`Self::find`], for a settlement that involves the desk's party `own_party`. Queries the ledger only if the
-    /// journal has gaps for that party.
+    /// Finds the settlement for which `party` used `reference`. The settlement must involve `own_party`, one of the
+    /// desk's parties. Queries the ledger only if the journal's history of `own_party` is incomplete.
     pub(crate) async fn find_recorded(
         &self,
         own_party: Party,
@@ -246,8 +248,8 @@ impl Lookup {
         Ok(self.find_recorded_or_pruned(own_party, party, reference).await?.0)
     }
 
-    /// Like [`Self::find_recorded`], but also returns which references the ledger has pruned, if the ledger was
-    /// queried.
+    /// Finds the settlement with `party`'s reference in the journal, or on the ledger if the journal's history of
+    /// `own_party` is incomplete. If the ledger was queried, also returns which references it has pruned.
     pub(crate) async fn find_recorded_or_pruned(
         &self,
         own_party: Party,
@@ -258,7 +260,7 @@ impl Lookup {
         if recorded.is_some() || !self.has_gaps(&own_party) {
             return Ok((recorded, None));
         }
-        // boxed, so that the rare calls do not enlarge the task of every instruction
+        // Box this rarely needed future, so that it does not enlarge the task of every instruction.
         Box::pin(async {
             let mut status = self.status_after_gaps(party, reference).await?;
             if status.found.is_some() {
@@ -269,8 +271,8 @@ impl Lookup {
         .await
     }
 
-    /// Reads a reference's status from any node that has applied the batches in the journal's gaps, so that the leader
-    /// is not queried for every new reference.
+    /// Fetches a reference's status from any node that is recent enough to cover the history missing from the journal.
+    /// This avoids querying the leader for every new reference.
     pub(crate) async fn status_after_gaps(
         &self,
         party: Party,
@@ -280,8 +282,8 @@ impl Lookup {
         self.client.reference_status(&party, reference, Consistency::AtLeast(end)).await
     }
 
-    /// Like [`Self::find_recorded`], for several references of the desk's parties. If all are unused, one journal call
-    /// is enough.
+    /// Finds the settlements for several references of the desk's own parties. Needs only one journal call if all
+    /// references are unused and the parties' histories are complete.
     pub(crate) async fn find_all_recorded(
         &self,
         references: &[(Party, SettlementReference)],
@@ -296,8 +298,8 @@ impl Lookup {
         Ok(found)
     }
 
-    /// Looks up a reference in the journal. If the journal is missing the outcome or the end of a proposal, queries the
-    /// ledger, which may still retain it.
+    /// Looks up a reference in the journal. If the journal does not know the transaction's outcome or how the proposal
+    /// ended, queries the ledger for that information.
     async fn find_in_journal(
         &self,
         party: Party,
@@ -320,7 +322,7 @@ impl Lookup {
         }
     }
 
-    /// Asks the ledger for a reference that the journal does not have, or not yet.
+    /// Queries the ledger for the settlement with a reference that was not found in the journal.
     pub(crate) async fn find_on_ledger(
         &self,
         party: Party,
@@ -363,13 +365,13 @@ impl Lookup {
         else {
             return Ok(Some(record));
         };
-        // The proposal has ended and been pruned since the first query.
+        // Query the reference again, because the proposal was closed and its terms were pruned after the first query.
         let status = self.status(*party, reference).await?;
         Ok(Some(ended_proposal(&record, &status).unwrap_or(record)))
     }
 
-    /// Updates a proposal that the journal does not follow to its current state on the ledger. Before protocol 7, its
-    /// end requires a separate query.
+    /// Updates the record of an open proposal that is not in the journal to its current state on the ledger. Before
+    /// protocol 7, a reference's status does not include the closing event, so this separate query is needed.
     async fn refresh_proposal(&self, record: SettlementRecord) -> Result<SettlementRecord, Problem> {
         let Some(terms) = record.terms.filter(|_| record.status() == SettlementStatus::Open) else { return Ok(record) };
         let (event, transaction) = match self.client.terms_status(&terms, Consistency::Linearizable).await? {
@@ -398,7 +400,8 @@ fn ended_proposal(proposal: &SettlementRecord, status: &ReferenceStatus) -> Opti
     SettlementRecord::after_event(Some(without_allocations(proposal.clone())), event, head.into())
 }
 
-/// Returns the proposal without its allocations. Without a further event, its status is `unknown`.
+/// Returns the proposal's record with its allocations removed. The record's status is then `unknown` until an event
+/// shows how the proposal ended.
 fn without_allocations(proposal: SettlementRecord) -> SettlementRecord {
     SettlementRecord { allocations: Vec::new(), ..proposal }
 }

@@ -45,7 +45,8 @@ pub struct Names {
     disk: Arc<dyn DeskDisk>,
     address_book_file: PathBuf,
     keys: Arc<dyn KeyService>,
-    /// Locked while the address book is being changed.
+    /// The name-to-party bindings, with the key names and external parties that they derive from. The lock also
+    /// serialises changes to the address book.
     state: Mutex<NameState>,
     bindings_file: PathBuf,
     book: watch::Sender<Arc<AddressBook>>,
@@ -61,7 +62,8 @@ pub struct Names {
     secrets_directory: PathBuf,
     policies: SharedRead<Result<Arc<[PolicyStatus]>, Problem>>,
     key_changes: watch::Sender<u64>,
-    /// The faults of party files that were last logged. Locked during a reload.
+    /// The party file errors that were last logged, so that they are not logged again. The lock is held while the party
+    /// files are reloaded.
     file_faults: Mutex<Vec<String>>,
     weak_self: Weak<Self>,
 }
@@ -74,13 +76,14 @@ struct NameState {
     external_parties: BTreeSet<Party>,
     bindings: NameBindings,
     are_bindings_saved: bool,
-    /// The latest rebinding of each name and symbol since startup.
+    /// Warnings about party names and asset symbols that were reassigned since startup. Only the latest warning for
+    /// each is retained.
     changes: Vec<NameWarning>,
 }
 
 impl Names {
-    /// Loads the keys, the address book and the name bindings. `previous_parties` is called only for a data directory
-    /// that predates name bindings, and returns the parties that the desk had then.
+    /// Loads the keys, the address book and the stored name-to-party bindings. If the data directory has no stored
+    /// bindings yet, calls `previous_parties` to get the parties that the desk had before.
     pub(crate) fn open(
         client: &Client,
         disk: &Arc<dyn DeskDisk>,
@@ -176,13 +179,13 @@ impl Names {
         self.warnings.borrow().clone()
     }
 
-    /// The warning about a name, if there is one.
+    /// Returns the warning about a party name, such as a missing or replaced key, if there is one.
     pub fn warning_for(&self, name: &str) -> Option<String> {
         let is_about = |it: &&NameWarning| matches!(&it.subject, WarningSubject::Name(other) if AddressBook::is_same_name(other, name));
         self.warnings.borrow().iter().find(is_about).map(|warning| warning.text.clone())
     }
 
-    /// The address book as it is now, with the names of the keys.
+    /// Returns the current address book, including the names of the desk's own parties.
     pub fn book(&self) -> Arc<AddressBook> {
         Arc::clone(&self.book.borrow())
     }
@@ -196,12 +199,12 @@ impl Names {
         self.book().party(text).map_err(|fault| Problem::bad_request(field, reason(fault)))
     }
 
-    /// The number and the asset of an amount.
+    /// Splits an amount such as `1000.50 USD` into its number and its asset.
     pub(crate) fn split_amount<'a>(&self, field: &str, text: &'a str) -> Result<(&'a str, &'a str), Problem> {
         amount::split(&self.book(), text).map_err(|reason| Problem::bad_request(field, reason))
     }
 
-    /// Reads `SYMBOL@ISSUER`, or a symbol of the address book.
+    /// Resolves `SYMBOL@ISSUER`, or a symbol from the address book, to an asset type.
     ///
     /// # Errors
     /// Fails if the text identifies no asset. The error names `field`.
@@ -219,13 +222,13 @@ impl Names {
         self.parties_missing_keys.borrow().contains(party)
     }
 
-    /// Returns the desk's own parties, including those with missing keys. Otherwise, a file of such a party would be
-    /// attributed to the only remaining party.
+    /// Returns the desk's own parties. Parties with missing keys are included, so that their trade files are not
+    /// attributed to the only party that still has a key.
     pub(crate) fn own_parties(&self) -> Vec<Party> {
         self.signers.borrow().keys().chain(&*self.parties_missing_keys.borrow()).copied().collect()
     }
 
-    /// Whether the journal gets the party's events.
+    /// Whether the journal records the party's events.
     pub fn is_followed(&self, party: &Party) -> bool {
         self.followed.borrow().contains(party)
     }
@@ -234,7 +237,7 @@ impl Names {
         self.followed.subscribe()
     }
 
-    /// The parties whose events the journal gets.
+    /// Returns the parties whose events the journal records, keyed by display name.
     pub fn followed_by_name(&self) -> BTreeMap<String, Party> {
         let book = self.book();
         self.followed.borrow().iter().map(|party| (book.party_text(party), *party)).collect()
@@ -315,7 +318,7 @@ impl Names {
         self.warning_for(name).or_else(|| bindings.get(name).map(taken)).or_else(lost)
     }
 
-    /// Changes the address book and its file. Blocks on the disk.
+    /// Applies `change` to the address book and saves its file. Blocks on disk I/O.
     pub fn update_book(
         &self,
         change: impl FnOnce(&mut AddressBook) -> Result<(), NameFault>,
@@ -352,7 +355,8 @@ impl Names {
     }
 }
 
-/// Reads all party files, and adds their parties to those of the founding keys.
+/// Reads all party files, and adds each file's party to `own_parties`. Fails if a key file with the same name belongs
+/// to a different party.
 fn read_party_files(
     keys: &dyn KeyService,
     own_parties: &mut BTreeMap<String, Party>,
@@ -370,8 +374,8 @@ fn read_party_files(
     Ok(files)
 }
 
-/// Builds the initial bindings from the keys that the desk already had, and records the previous parties that it no
-/// longer has.
+/// Builds the initial name-to-party bindings for a data directory that has none. Each of `previous_parties` is bound to
+/// the name of its key, or recorded as having a missing key.
 fn initial_bindings(
     keys: &BTreeMap<String, Party>,
     present: &BTreeSet<Party>,

@@ -1,8 +1,8 @@
 //! Archives the proof of each transaction in the journal, before the ledger prunes it.
 //!
 //! Proofs are archived even while the ledger retains all history, because old history may be pruned seconds after an
-//! operator sets a retention period. The task runs in the background, and pauses between rounds unless the retention
-//! period is below one day.
+//! operator sets a retention period. The task runs in the background, and throttles itself unless the retention period
+//! is below one day.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,16 +21,17 @@ use crate::history::follower::{Follower, retained_history_start};
 use crate::history::journal::{ArchivedProof, Journal, PendingProof, ProofStage, is_disputed};
 use crate::model::record::SettlementRecord;
 
-/// The maximum number of transactions in one round, which ends with one journal commit.
+/// The maximum number of transactions whose proofs are fetched and then stored in one journal commit.
 const ROUND_TRANSACTIONS_MAX: usize = 128;
 /// The maximum number of proofs that are fetched concurrently.
 const CONCURRENT_FETCHES_MAX: usize = 8;
-/// The pause after a round that has cleared the backlog. Far below the shortest retention period of 10 s.
+/// The archiver's pause once it has fetched all available proofs. The pause is far below the shortest retention period
+/// of 10 s.
 const IDLE_PAUSE: Duration = Duration::from_millis(250);
 /// How often to poll for attestations while the ledger is idle.
 const ATTESTATION_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause between rounds during a backlog, as a multiple of the last round's duration, so that instructions are
-/// barely slowed.
+/// The archiver's pause while it has a backlog, as a multiple of the time that its last iteration took. The pause keeps
+/// archiving from slowing down instructions.
 const THROTTLE_FACTOR: u32 = 4;
 const THROTTLE_PAUSE_MAX: Duration = Duration::from_secs(2);
 
@@ -39,7 +40,7 @@ const THROTTLE_PAUSE_MAX: Duration = Duration::from_secs(2);
 pub struct SettlementProofs {
     /// The available proofs, oldest first. Always includes the proof of the last transaction.
     pub transactions: Vec<TransactionProof>,
-    /// The statements of the signing policies that authorised those transactions.
+    /// The statements of the signing policies that authorised the settlement's transactions.
     pub statements: Vec<SignedPolicyStatement>,
     /// The earlier events whose transactions were pruned before the desk had their proofs.
     pub pruned_events: Vec<SettlementRecord>,
@@ -54,17 +55,18 @@ pub struct ProofArchiver {
     dispute: Mutex<Option<DisputedProof>>,
 }
 
-/// The first stored proof with a REFUTED or INCONCLUSIVE verdict. The journal's position stays at it until the verdict is
-/// superseded or pruned, so that it is fetched again even after a restart. Later attestations are collected meanwhile.
+/// The earliest archived proof with a REFUTED or INCONCLUSIVE verdict. The archiver's saved position does not move past
+/// this proof until the verdict is superseded or pruned, so the proof is fetched again even after a restart.
+/// Attestations for later transactions are still collected in the meantime.
 #[derive(Debug, Clone, Copy)]
 struct DisputedProof {
     transaction: TransactionId,
     sequence: Sequence,
-    /// Where the collection of later attestations continues.
+    /// The log position from which attestations for later transactions are fetched next.
     next: Sequence,
 }
 
-/// The work that remains after a round of proof fetching.
+/// The work that remains after one iteration of the proof archiver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Backlog {
     None,
@@ -123,12 +125,13 @@ impl ProofArchiver {
     /// Returns the proofs of a settlement, given its events from oldest to newest.
     ///
     /// # Errors
-    /// As [`Self::for_event`], except that a pruned proof is an error only for the last event.
+    /// Fails if the last event's proof was pruned before the desk archived it, or if no node responds and a proof is
+    /// not archived.
     pub async fn for_settlement(&self, events: &[SettlementRecord]) -> Result<SettlementProofs, Problem> {
         self.settlement_proofs(events, true).await
     }
 
-    /// Like [`Self::for_settlement`], but does not request attestations.
+    /// Returns the proofs of a settlement without requesting attestations, given its events from oldest to newest.
     pub async fn receipts(&self, events: &[SettlementRecord]) -> Result<SettlementProofs, Problem> {
         self.settlement_proofs(events, false).await
     }
@@ -209,8 +212,8 @@ impl ProofArchiver {
         }
     }
 
-    /// Whether the retention period is below one day. Such a period is detectable because it also lowers the maximum
-    /// validity of transactions.
+    /// Whether the ledger's retention period is below one day. This is inferred from the maximum transaction validity,
+    /// which a short retention period lowers.
     async fn is_retention_short(&self) -> bool {
         let limit = self.client.fetch_cluster().await.map(|cluster| cluster.limits.validity_ms_max);
         limit.is_ok_and(|limit| limit < Limits::V1.validity_ms_max)
@@ -228,7 +231,8 @@ impl ProofArchiver {
         Ok(receipts.max(attestations).max(disputes))
     }
 
-    /// The first disputed proof, unless the ledger has superseded its verdict or pruned it since the last round.
+    /// Fetches the earliest proof with a REFUTED or INCONCLUSIVE verdict again. Returns `None` if there is no such
+    /// proof, or if the ledger has since superseded the verdict or pruned the proof.
     async fn open_dispute(&self) -> Result<Option<DisputedProof>, Problem> {
         let Some(dispute) = *self.dispute.lock() else { return Ok(None) };
         let open = self.retained_proof(&dispute.transaction).await?.filter(is_disputed).map(|_| dispute);
@@ -274,8 +278,8 @@ impl ProofArchiver {
         })
     }
 
-    /// Fetches the proofs that are needed and not pruned, and returns them with the log position at which the stage
-    /// continues. Returns `None` if nothing is pending.
+    /// Fetches the pending proofs that the ledger has not pruned, and returns them with the log position at which
+    /// fetching resumes. Returns `None` if no proof is pending.
     async fn fetch(
         &self,
         stage: ProofStage,

@@ -2,7 +2,7 @@
 //! explains why not and how to resume.
 //!
 //! ```text
-//! position ─► is it of this history? ─► the journal, up to the next gap ─► the gap: a refusal, or a notice ─► the journal …
+//! cursor ─► validation ─► journal events up to the next gap ─► an error or a gap notice ─► more events …
 //! ```
 
 use std::sync::Arc;
@@ -27,14 +27,15 @@ const EVENTS_PER_READ: usize = 256;
 /// The resource kind in [`Problem::resource`] for a refused cursor. The resource name gives the reason.
 const CURSOR_RESOURCE_KIND: &str = "position";
 
-/// Which events or settlements to read.
+/// A request to read events or settlements from the desk's journal.
 #[derive(Debug, Clone, Default)]
 pub struct ReadRequest {
     /// The conditions that the settlements must match.
     pub filter: SettlementFilter,
     /// The cursor to read after. If `None`, an event stream starts now, and a listing starts at its first page.
     pub after: Option<ReaderPosition>,
-    /// Whether to report gaps and continue past them, instead of failing.
+    /// Whether to report gaps (ranges of ledger history missing from the journal) and continue past them, instead of
+    /// failing.
     pub skip_gaps: bool,
 }
 
@@ -43,9 +44,10 @@ pub struct ReadRequest {
 pub struct ReadPage {
     /// The matching settlements.
     pub records: Vec<SettlementRecord>,
-    /// Where the next page begins, if there is one.
+    /// The cursor at which the next page begins, or `None` on the last page.
     pub next: Option<ReaderPosition>,
-    /// The gaps from which this page and later pages may be missing settlements.
+    /// The ranges of ledger history for which the journal is incomplete, so that this page or later pages may be
+    /// missing settlements.
     pub gaps: Vec<GapView>,
     /// A warning, if the result may be stale or incomplete.
     pub warning: Option<String>,
@@ -56,7 +58,7 @@ pub struct ReadPage {
 pub enum ReadEvents {
     /// The next events, at least one. [`ReaderPosition::from_record`] gives the cursor of each.
     Events(Vec<SettlementRecord>),
-    /// Events may be missing here.
+    /// A notice that the journal may be missing events at this point in the stream.
     Gap(GapView),
 }
 
@@ -64,24 +66,24 @@ pub enum ReadEvents {
 #[derive(Debug, Clone, Serialize, ToSchema)]
 #[schema(as = Gap)]
 pub struct GapView {
-    /// The cause of the gap.
+    /// Why the desk may be missing events in this range of history.
     pub cause: GapCause,
-    /// The first batch of the gap.
+    /// The first batch for which the desk may be missing events.
     pub from_batch: u64,
-    /// The first batch after the gap.
+    /// The first batch after the range for which the desk may be missing events.
     pub until_batch: u64,
-    /// The earliest possible time of an event in the gap. Absent if the gap starts at the beginning of the ledger.
+    /// The earliest possible time of a missing event. Absent if the gap starts at the beginning of the ledger.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since: Option<String>,
-    /// The latest possible time of an event in the gap.
+    /// The latest possible time of a missing event.
     pub until: String,
     /// The parties whose events may be missing.
     pub parties: Vec<String>,
-    /// The cursor at the end of the gap.
+    /// The cursor from which to resume reading after the missing events.
     pub end: String,
 }
 
-/// Reads the journal for callers.
+/// Serves event streams and pages of settlements from the desk's journal.
 #[derive(Debug, Clone)]
 pub struct Reader {
     journal: Arc<Journal>,
@@ -99,7 +101,8 @@ pub struct EventCursor {
     start: ReaderPosition,
     search: JournalSearch,
     skip_gaps: bool,
-    /// The gaps that were already reported to the reader, or that do not affect it.
+    /// The journal gaps (ranges of missing events) that were already reported to the reader, or that do not affect the
+    /// reader.
     reported_gaps: Vec<JournalGap>,
 }
 
@@ -118,8 +121,8 @@ impl Reader {
     /// Opens a stream of the events after the request's cursor.
     ///
     /// # Errors
-    /// Fails with error 308 if the cursor is not from this journal's history, or a gap immediately follows it. Also
-    /// fails if the desk is starting or behind the ledger.
+    /// Fails with `PositionUnavailable` (error 308) if the cursor is not from this journal's history, or the journal is
+    /// missing the events immediately after it. Also fails if the desk is starting or behind the ledger.
     pub async fn events(&self, request: ReadRequest) -> Result<EventCursor, Problem> {
         let ReadRequest { filter, after, skip_gaps } = request;
         let start = match after {
@@ -139,11 +142,12 @@ impl Reader {
         Ok(EventCursor { reader: self.clone(), start, search, skip_gaps, reported_gaps })
     }
 
-    /// A page of at most `limit` settlements, in the order of their last events.
+    /// Returns a page of at most `limit` settlements, ordered by each settlement's last event.
     ///
     /// # Errors
-    /// Fails with error 308 if the cursor is not from this journal's history, or precedes a gap that was not reported
-    /// to the reader. Also fails if the desk is starting or behind the ledger.
+    /// Fails with `PositionUnavailable` (error 308) if the cursor is not from this journal's history, or precedes a
+    /// range of missing events that was not reported to the reader. Also fails if the desk is starting or behind the
+    /// ledger.
     pub async fn page(&self, request: ReadRequest, newest_first: bool, limit: usize) -> Result<ReadPage, Problem> {
         let ReadRequest { filter, after: position, skip_gaps } = request;
         self.check_cursor(&filter.visibility, position.unwrap_or(ReaderPosition::Start)).await?;
@@ -201,10 +205,11 @@ impl Reader {
         Ok(found)
     }
 
-    /// The last events of the settlement that has an event at this position, oldest first. Never empty.
+    /// Finds the settlement whose event is at `position`, and returns its most recent events, oldest first. The result
+    /// is never empty.
     ///
     /// # Errors
-    /// If the journal has no such event, or cannot be read.
+    /// Fails if the journal has no such event, or cannot be read.
     pub async fn settlement_history(
         &self,
         visibility: &Visibility,
@@ -224,15 +229,15 @@ impl Reader {
         Some(events).filter(|events| events.iter().any(|event| visibility.can_see(event))).ok_or_else(absent)
     }
 
-    /// Returns the gaps that affect the caller's parties. Another party's gap hides nothing, because the journal still
-    /// has the events that involve the caller.
+    /// Returns the journal gaps (ranges of missing events) that affect the caller's parties. The gaps of other parties
+    /// are omitted, because the journal still contains every event that involves the caller.
     fn visible_gaps(&self, visibility: &Visibility) -> Vec<JournalGap> {
         let concerns =
             |gap: &&JournalGap| !visibility.is_scoped() || gap.parties.iter().any(|it| visibility.includes(it));
         self.journal.gaps().iter().filter(concerns).cloned().collect()
     }
 
-    /// Returns the cursor after all of the journal's events and gaps.
+    /// Returns the cursor at the end of the journal, after every event and every range of missing events.
     async fn end_cursor(&self) -> Result<ReaderPosition, Problem> {
         let last = self.journal.last_event().await?;
         let gaps = self.journal.gaps();
@@ -248,7 +253,7 @@ impl Reader {
         if !*self.started.borrow() {
             return Err(Problem::new(ProblemKind::Starting, "the desk is catching up with the ledger"));
         }
-        // 0 has always stood for the beginning
+        // Accept the start cursor without checks, and also the legacy cursor 0, which means the beginning too.
         let Some(journal_position) = position.journal_position().filter(|_| position != ReaderPosition::Untagged(0))
         else {
             return Ok(());
@@ -256,7 +261,8 @@ impl Reader {
         if self.is_known_cursor(position, journal_position).await? {
             return Ok(());
         }
-        // The cursor may come from another desk that is further ahead.
+        // Catch up with the ledger and check again, because the cursor may come from another desk that is further
+        // ahead.
         self.follower.until_current().await?;
         if self.is_known_cursor(position, journal_position).await? {
             return Ok(());
@@ -382,13 +388,14 @@ impl EventCursor {
     /// Waits for the next events. Cancel-safe.
     ///
     /// # Errors
-    /// Fails with error 308 at a gap that the reader does not skip. Also fails if the desk has stopped following this
-    /// ledger, or the journal fails.
+    /// Fails with `PositionUnavailable` (error 308) at a range of missing events, unless the reader asked to skip such
+    /// ranges. Also fails if the desk has stopped following this ledger, or the journal fails.
     pub async fn next(&mut self) -> Result<ReadEvents, Problem> {
         let (journal, mut reached) = (&self.reader.journal, self.reader.follower.watch_reached_batch());
         loop {
             let mut page = journal.search(self.search.clone()).await?;
-            // Read the gaps after the events, because a gap is recorded before the events that follow it.
+            // Read the list of journal gaps (ranges of missing events) after the events. A gap is recorded before any
+            // later event, so this order cannot overlook one.
             let gaps = self.reader.visible_gaps(&self.search.filter.visibility);
             let gap = gaps.iter().find(|gap| is_ahead(gap, self.search.after) && !self.reported_gaps.contains(gap));
             let reached_gap = gap.filter(|gap| !page.has_more || page.end >= Some(gap.from.position()));
@@ -419,14 +426,14 @@ fn is_ahead(gap: &JournalGap, after: Option<u64>) -> bool {
     after.is_none_or(|after| after.saturating_add(1) < gap.until.position()) && !is_injected(InjectedBug::GapUnreported)
 }
 
-/// Whether a gap hides events that the desk was expected to deliver. Other gaps are only reported, because an added
-/// party's events are expected only from then on, and most journals of earlier releases are complete.
+/// Whether `gap` represents lost data: events that the desk should have delivered, but that the ledger pruned before
+/// the desk read them.
 const fn is_data_loss(gap: &JournalGap) -> bool {
     matches!(gap.cause, GapCause::NewJournal | GapCause::Pause)
 }
 
-/// Whether the reader misses nothing in `gap`, because its events were backfilled and the reader started at the
-/// beginning.
+/// Whether the reader receives all events in `gap`. This is the case if the missing events have been backfilled, and
+/// the reader started at the beginning of the journal.
 fn is_harmless(gap: &JournalGap, position: Option<ReaderPosition>) -> bool {
     let from_first = matches!(
         position,
@@ -435,8 +442,8 @@ fn is_harmless(gap: &JournalGap, position: Option<ReaderPosition>) -> bool {
     gap.cause == GapCause::AddedPast && from_first
 }
 
-/// Whether `gap` may hide results from a listing with this filter. Open proposals are recovered from the ledger's
-/// state, but without their references.
+/// Whether the events missing in `gap` could affect a listing with this filter. Open proposals are not lost, because
+/// they are recovered from the ledger's state, but their references are.
 fn may_hide_results(gap: &JournalGap, filter: &SettlementFilter) -> bool {
     let SettlementFilter { status, reference, reference_part, since, until, .. } = filter;
     let needs_references = reference.is_some() || reference_part.is_some();

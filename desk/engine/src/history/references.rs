@@ -10,7 +10,8 @@ use proto::Problem;
 use crate::history::journal::Journal;
 use crate::history::lookup::Lookup;
 
-/// Chooses among the spellings of a reference. An ordinary reference has only one, and needs no lookup.
+/// Chooses which spelling of a reference applies: the normalised form, or a form that the party has used before. Most
+/// references have only one spelling, and need no lookup.
 #[derive(Debug, Clone)]
 pub(crate) struct ReferenceResolver {
     journal: Arc<Journal>,
@@ -22,8 +23,8 @@ impl ReferenceResolver {
         Self { journal: Arc::clone(journal), lookup: Arc::clone(lookup) }
     }
 
-    /// Returns the spelling under which the party settles. Fails if the reference is new and could be mistaken for a
-    /// different one.
+    /// Returns the spelling of the reference that `party` must submit. Fails if the reference is new and could be
+    /// mistaken for a different reference.
     pub(crate) async fn for_submission(
         &self,
         party: Party,
@@ -35,8 +36,8 @@ impl ReferenceResolver {
         }
     }
 
-    /// Like [`Self::for_submission`], for a party that responds to a proposal. The party may reuse the proposer's
-    /// stored reference.
+    /// Returns the spelling of the reference with which `party` responds to a proposal. Unlike
+    /// [`Self::for_submission`], this accepts an ambiguous spelling if the proposer has already used it.
     pub(crate) async fn for_response(
         &self,
         [party, proposer]: [Party; 2],
@@ -48,7 +49,7 @@ impl ReferenceResolver {
         self.for_submission(party, forms).await
     }
 
-    /// Returns the spelling under which to look up the party's settlement.
+    /// Returns the spelling of the reference under which to look up the party's settlement.
     pub(crate) async fn for_lookup(
         &self,
         party: Party,
@@ -57,8 +58,8 @@ impl ReferenceResolver {
         Ok(self.previously_used_form(party, forms).await?.unwrap_or_else(|| forms.plain().clone()))
     }
 
-    /// Like [`Self::for_lookup`], but returns exactly the bytes that the party stored, because the id of the terms
-    /// depends on them.
+    /// Resolves a reference as [`Self::for_lookup`] does, but returns exactly the bytes that the party stored, because
+    /// the id of the terms depends on those bytes.
     pub(crate) async fn stored_form(
         &self,
         party: Party,
@@ -75,7 +76,7 @@ impl ReferenceResolver {
         forms: &ReferenceForms,
     ) -> Result<Option<SettlementReference>, Problem> {
         for form in forms.earlier() {
-            // boxed, so that the rare call does not enlarge the task of every instruction
+            // Box the future, so that this rare call does not increase the size of every instruction's task.
             if Box::pin(self.lookup.find(party, form)).await?.is_some() {
                 return Ok(Some(form.clone()));
             }

@@ -43,20 +43,20 @@ pub use store::MovementGap;
 pub(crate) use store::MovementStore;
 use store::{HistoryCut, MovementTables};
 
-/// The maximum number of movements in one statement, which is built in memory. Movements in the same millisecond may
-/// exceed it.
+/// The maximum number of balance movements in one statement, which is built in memory. A statement may exceed the limit
+/// to keep the movements of one millisecond together.
 const MOVEMENTS_MAX: usize = 100_000;
-/// How long a statement waits for the recorder.
+/// How long a statement request waits for the latest balance movements to be recorded.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
-/// How many times a statement polls for a head that a majority has signed. Nodes sign each other's heads five times a
-/// second.
+/// How many times a statement request polls for a ledger head that a majority of voters has signed. Nodes sign each
+/// other's heads five times a second.
 const SIGNATURE_ATTEMPTS: u32 = 10;
 const SIGNATURE_PAUSE: Duration = Duration::from_millis(100);
 
 /// A request for a statement. If `from` equals `to`, the statement has only the balances at that time.
 #[derive(Debug, Clone)]
 pub struct StatementRequest {
-    /// A party that the desk follows.
+    /// The party that the statement is for. The desk must be recording this party's movements.
     pub party: Party,
     /// The inclusive start of the period. `None` means the beginning of the ledger.
     pub from: Option<LogTime>,
@@ -65,7 +65,8 @@ pub struct StatementRequest {
     /// The approximate number of movements after which the statement is split into parts. If `None`, an overlong
     /// statement is refused.
     pub limit: Option<usize>,
-    /// Whether a period that begins or ends in a gap is shortened, instead of being refused.
+    /// Whether to shorten a period that begins or ends in a gap (history pruned before the desk recorded it), instead
+    /// of refusing the request.
     pub skip_gaps: bool,
 }
 
@@ -90,7 +91,7 @@ pub struct Statement {
     pub from: LogTime,
     /// The time of the closing balances.
     pub to: LogTime,
-    /// The end of the whole period. It is after `to` if more parts follow.
+    /// The end of the whole requested period. It is later than `to` if the statement was split and more parts follow.
     pub period_end: LogTime,
     /// The signed head as of which the statement is valid. It covers everything acknowledged before the request.
     pub head: SignedHead,
@@ -100,7 +101,7 @@ pub struct Statement {
     pub postings: Vec<Posting>,
     /// The party's balances at `to`.
     pub closing: AssetBalances,
-    /// The gaps in the requested period.
+    /// The parts of the requested period that the ledger pruned before the desk had recorded their movements.
     pub gaps: Vec<MovementGap>,
     /// Whether the statement was cut short by its limit. The next part starts at `to`.
     pub has_more: bool,
@@ -112,7 +113,7 @@ impl Statement {
         self.head.head.log_time >= self.to
     }
 
-    /// All movements in their order, each with its posting.
+    /// Returns all balance movements in log order, each with the posting that contains it.
     pub fn movements(&self) -> impl Iterator<Item = (&Posting, &Movement)> {
         self.postings.iter().flat_map(|posting| posting.movements.iter().map(move |movement| (posting, movement)))
     }
@@ -124,12 +125,13 @@ impl Statement {
         balances == self.closing
     }
 
-    /// Converts a time to a point in the history, capped at the statement's head.
+    /// Converts a log time to a position in the ledger's history, no later than the statement's ledger head.
     fn cut_at(&self, time: LogTime) -> HistoryCut {
         HistoryCut::at(time).min(HistoryCut(self.head.head.log_time, self.head.head.size))
     }
 
-    /// Shortens the period so that neither end is inside a gap. Without `skip_gaps`, refuses such a period instead.
+    /// Shortens the period so that neither end is inside a gap in the recorded history. Without `skip_gaps`, refuses
+    /// such a period instead.
     fn trim_period_to_avoid_gaps(&mut self, skip_gaps: bool) -> Result<(), Problem> {
         let Some(blocking_gap) = self.gaps.iter().find(|gap| gap.covers(self.from) || gap.covers(self.to)) else {
             return Ok(());
@@ -162,8 +164,8 @@ impl Statement {
         })
     }
 
-    /// Loads the balances and the movements. A part ends on a millisecond boundary, so that the next part can be
-    /// requested by its start time.
+    /// Loads the balances and the movements. A statement that exceeds `limit` is cut at a millisecond boundary, so that
+    /// the remainder can be requested by its start time.
     fn load(&mut self, tables: &MovementTables<'_>, limit: usize) -> rusqlite::Result<()> {
         let (mut postings, mut count, mut end) = (Vec::<Posting>::new(), 0, None);
         tables.visit_postings(&self.party, (self.cut_at(self.from), self.cut_at(self.to)), |posting| {
@@ -296,7 +298,8 @@ impl Statements {
         self.recorder.until_recorded(self.follower.reached_batch(), None).await;
     }
 
-    /// Captures the starting point for recording. Call this before the desk accepts instructions.
+    /// Captures the ledger head and the parties from which the recording of movements starts. Call this before the desk
+    /// accepts instructions.
     pub(crate) async fn start(&self) -> RecordingStart {
         self.recorder.start().await
     }

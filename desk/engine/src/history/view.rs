@@ -1,4 +1,4 @@
-//! Settlements and transactions as callers see them: with names, decimals and times of day.
+//! Formats settlements and transactions for API responses, with party names, decimal amounts and timestamps.
 
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ pub struct SettlementView {
     reference: Option<String>,
     #[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
     pub status: SettlementStatus,
-    /// `payment`, `issue` or `swap`.
+    /// The kind of settlement: `payment`, `issue` or `swap`.
     kind: &'static str,
     legs: Vec<SettlementLegView>,
     /// The references of all parties.
@@ -61,14 +61,14 @@ pub struct SettlementView {
 }
 
 impl SettlementView {
-    /// The amount that a party delivers, and the one that it receives.
+    /// Returns the amount that `party` delivers, followed by the amount that it receives.
     pub(crate) fn amounts_of(&self, party: &Party) -> [Option<&str>; 2] {
         [true, false]
             .map(|pays| self.legs.iter().find(|leg| (leg.payer_key == *party) == pays).map(|leg| leg.amount.as_str()))
     }
 }
 
-/// One payment.
+/// One leg of a settlement: a payment from a payer to a receiver.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Leg)]
 struct SettlementLegView {
@@ -113,7 +113,7 @@ impl Presenter {
         Arc::new(Self { client: client.clone(), names, assets, warnings })
     }
 
-    /// Returns the source of warnings about pruned references.
+    /// Returns the component that warns when a reference may have been used in pruned history.
     pub fn warnings(&self) -> &PruningWarnings {
         &self.warnings
     }
@@ -204,12 +204,14 @@ impl Presenter {
         Ok([book.party_text(&leg.payer), amount, book.party_text(&leg.receiver)])
     }
 
-    /// Converts the failure of a request that pays these assets into an error with human-readable amounts.
+    /// Converts a settlement failure into an error with human-readable amounts. `paid` lists the assets that the failed
+    /// request pays.
     pub(crate) async fn unsettled_error(&self, reason: Unsettled, paid: &[AssetType]) -> EngineError {
         self.payer_error("the party", reason, paid).await
     }
 
-    /// Like [`Self::unsettled_error`], but names the payer. For requests in which several parties pay.
+    /// Converts a settlement failure into an error, as [`Self::unsettled_error`] does, but includes the payer's name.
+    /// Use this for requests in which several parties pay.
     pub(crate) async fn payer_error(&self, payer: &str, reason: Unsettled, paid: &[AssetType]) -> EngineError {
         if let (Unsettled::Shortage(Shortage::Insufficient { wanted: required, free, .. }), [asset]) = (&reason, paid)
             && let (Ok(required), Ok(free)) =
@@ -231,7 +233,7 @@ impl Presenter {
         Ok(texts.join(", and "))
     }
 
-    /// The warnings about the references of a transaction that is yet to be signed.
+    /// Returns warnings if the references of an unsigned transaction may already have been used in pruned history.
     pub async fn transaction_warnings(&self, body: &Body) -> Vec<String> {
         let references = body.notes.iter().filter(|note| matches!(note, Note::Reference { .. }));
         self.warnings.for_unused_reference(references.map(Note::author).collect::<Vec<_>>()).await
@@ -293,7 +295,8 @@ impl Presenter {
     }
 }
 
-/// The first input and the number of inputs, if all inputs and outputs are positions of one owner in one asset.
+/// Detects a transaction that only merges or splits one owner's positions in one asset. Returns the first input and the
+/// number of inputs, or `None` for any other transaction.
 fn merged_positions(body: &Body) -> Option<(Position, usize)> {
     let Intent::Movements(movements) = &body.intent else { return None };
     let Contract::Position(first) = movements.inputs.first()?.contract else { return None };

@@ -24,13 +24,14 @@ pub struct PruningWarnings {
     client: Client,
     names: Arc<Names>,
     follower: Arc<Follower>,
-    /// Locked while the ledger is queried, so that all waiting callers share one response.
+    /// The cached result of asking the ledger which references it has pruned. The lock is held during the query, so
+    /// that all waiting callers share one response.
     retention: Mutex<ReferenceRetention>,
 }
 
 #[derive(Debug, Default)]
 struct ReferenceRetention {
-    /// The batch as of which the ledger last responded.
+    /// The ledger's latest batch at the time of the last successful query, or `None` before the first.
     batch: Option<u64>,
     pruned: Option<ForgottenReferences>,
     backoff_until: Option<Instant>,
@@ -42,8 +43,8 @@ impl PruningWarnings {
         Arc::new(Self { client: client.clone(), names, follower, retention: Mutex::default() })
     }
 
-    /// Returns the warnings for a settlement in which the references of the viewer and the desk's parties were treated
-    /// as new.
+    /// Returns a warning if the settlement's references may have been used before, in pruned history. Only the
+    /// references of `viewer` and the desk's parties are checked.
     pub async fn for_settlement(&self, record: &SettlementRecord, viewer: Option<Party>) -> Vec<String> {
         let parties = record.references.iter().map(|(party, ..)| *party);
         self.for_batches_before(
@@ -53,21 +54,22 @@ impl PruningWarnings {
         .await
     }
 
-    /// Returns the warnings for a response that treats a reference of these parties as unused, as of the journal's last
-    /// batch.
+    /// Returns a warning if a reference of `parties` that appears unused may have been used in pruned history. The
+    /// check covers all batches up to the end of the journal.
     pub async fn for_unused_reference(&self, parties: impl IntoIterator<Item = Party>) -> Vec<String> {
         self.for_batches_before(parties, self.follower.reached_batch() + 1).await
     }
 
-    /// At most one warning, about the references of these parties in the batches before this one.
+    /// Returns at most one warning, if references that `parties` used before `batch` may be missing from both the
+    /// journal and the ledger.
     async fn for_batches_before(&self, parties: impl IntoIterator<Item = Party>, batch: u64) -> Vec<String> {
         let mut parties: Vec<Party> =
             parties.into_iter().filter(|it| !self.follower.has_complete_history(it, batch)).collect();
         if parties.is_empty() {
             return Vec::new();
         }
-        // A batch is validated against the references retained after the previous batch. The future is boxed, so that
-        // this rare call does not enlarge every instruction's task.
+        // Query as of the previous batch, because a batch is validated against the references retained at that point.
+        // The future is boxed, so that this rare call does not enlarge every instruction's task.
         let cause = match Box::pin(self.pruned_references(batch.saturating_sub(1))).await {
             Some(None) => return Vec::new(),
             Some(Some(pruned)) => {

@@ -21,13 +21,14 @@ use crate::model::record::{OfferReference, SettlementRecord};
 use crate::model::visibility::Visibility;
 use crate::settle::resolver::{Commitment, ProposalName};
 
-/// How long an attempt waits to catch up with the ledger before submitting. A hold or cancellation waits for the
-/// attempt in the meantime.
+/// How long a settlement attempt waits for the journal to catch up with the ledger before submitting. Requests to hold
+/// or cancel the instruction are delayed during this wait.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause after an attempt has lost its funds or its offer to another transaction.
+/// The delay before retrying a settlement attempt that failed because another transaction consumed its funds or its
+/// offer.
 const CONFLICT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Submits attempts, and resolves their outcomes.
+/// Submits settlement attempts for queued instructions, and resolves their outcomes.
 #[derive(Debug)]
 pub(super) struct Executor {
     pub(super) engine: Arc<InstructionDependencies>,
@@ -41,7 +42,8 @@ impl Executor {
         if let (Err(_), AttemptWork::Accept(_, _, offer)) = (&result, &work)
             && let Ok(Some(record)) = self.engine.journal.find_by_terms(offer.terms.id()).await
         {
-            // The offer may have expired, which produces no event.
+            // Apply the offer's journal record again to detect whether the offer has expired, because expiry produces
+            // no event.
             self.state.with_book(|book| book.apply(&record));
         }
         Box::pin(self.finish_attempt(attempt, result.map(|record| record.into_iter().collect()))).await;
@@ -54,7 +56,9 @@ impl Executor {
             Ok(records) => {
                 return self.state.with_book(|book| {
                     records.iter().for_each(|record| book.apply(record));
-                    // An earlier release may have stored a look-alike spelling of the reference.
+                    // Apply the records directly to any of the attempt's instructions that are still open.
+                    // `apply_event` may have missed them if an older desk version stored a look-alike spelling of the
+                    // reference.
                     for entry in attempt
                         .entries
                         .iter()
@@ -84,13 +88,15 @@ impl Executor {
                 }
             };
         }
-        // Every retry would hit the same pruned outcome, so an operator has to resolve it.
+        // Reconcile the instructions with the journal. If the ledger has pruned the outcome, they are put on hold for
+        // an operator below, because every retry would fail in the same way.
         let comparison = self.reconciler.reconcile_entries(&attempt.entries).await;
         is_outcome_pruned |= comparison.as_ref().is_err_and(|problem| problem.kind == ProblemKind::OutcomeUnknown);
         // Omit the details of a conflict, which could reveal the counterparty's holdings.
         let failure =
             if error.is_conflict() { format!("{} {}", error.code(), error.name()) } else { error.to_string() };
-        // the instruction waits for the party's new keys
+        // Detect a failure caused by key rotation. The instruction then waits for the party's new keys instead of being
+        // suspended.
         let is_own =
             |entry: &QueuedInstruction| entry.details.signers().iter().all(|party| self.engine.names.is_own(party));
         let is_rotation =
@@ -116,10 +122,11 @@ impl Executor {
         });
     }
 
-    /// The last check before an attempt is submitted: no desk has stopped its instructions, and their dates still allow
-    /// settlement.
+    /// Checks, just before submission, that no desk has held, cancelled or amended the attempt's instructions, and that
+    /// their dates still allow settlement.
     pub(super) async fn confirm_submittable(&self, attempt: &Attempt) -> Result<(), EngineError> {
-        // nothing is sent for an instruction, a match or a release that a crash could undo
+        // Sync the store before submitting, so that a crash cannot undo the instruction, match or hold release on which
+        // the transaction is based.
         self.state.store.sync().await?;
         let read = async {
             self.engine.controls.catch_up().await?;
@@ -132,7 +139,8 @@ impl Executor {
         let may_submit = self.state.with_book(|book| {
             attempt.entries.iter().all(|it| book.entries.get(&it.number).is_some_and(|open| book.may_submit(open)))
         });
-        // Like insufficient funds, this error only returns the instruction to the book.
+        // Report a blocked instruction as `Insufficient`, because that error returns the instruction to waiting without
+        // recording a failure.
         if may_submit { Ok(()) } else { Err(EngineError::Insufficient("the instruction was stopped".to_owned())) }
     }
 
@@ -179,7 +187,7 @@ impl Executor {
             let reference = offer.advance()?;
             match self.engine.lookup.find_recorded(party, party, &reference).await? {
                 None => break reference,
-                // Another desk has just made this offer.
+                // Reuse the open offer, which another desk has just submitted under this reference.
                 Some(existing) if is_locked_by(&existing, &party) => return Ok(existing),
                 Some(_ended) => {}
             }

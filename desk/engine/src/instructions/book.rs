@@ -1,4 +1,4 @@
-//! The open instructions in memory, and the state that each is in.
+//! The instruction book, which tracks all open instructions and their states in memory.
 //!
 //! Any change to an entry marks it as stale. [`Book::refresh`] then recomputes the entry's match, queue position and
 //! state. Nothing in this module blocks.
@@ -34,33 +34,38 @@ pub(super) use attempts::{Attempt, AttemptKind, AttemptWork};
 #[derive(Debug)]
 pub(super) struct OpenEntry {
     pub(super) entry: QueuedInstruction,
-    /// The instruction's contribution to the totals, including its current state.
+    /// The amounts that this instruction adds to today's totals, and the instruction state under which they are
+    /// counted.
     pub(super) contribution: TotalsContribution,
-    /// The instruction's position in the queues, shared with its matched partner if that is queued at this desk.
+    /// The instruction's position in the funding queues. Both sides of a matched trade share one position if both are
+    /// queued at this desk.
     pub(super) rank: Option<Rank>,
     pub(super) attempt: Option<AttemptKind>,
     /// Why the last attempt failed, unless the reason was insufficient funds.
     pub(super) failure: Option<String>,
-    /// The number of changes that are waiting until the instruction can no longer settle. No attempt starts in the
-    /// meantime.
+    /// The number of holds, amendments and cancellations that are waiting for the instruction's settlement attempt or
+    /// offer to end. No new attempt starts while any is waiting.
     pub(super) pending_stops: usize,
-    /// Whether the instruction is in the pool of unmatched sides.
+    /// Whether the instruction is in the pool of trades that are waiting for a matching counterparty instruction.
     is_in_unmatched_pool: bool,
     /// The date on which the instruction's state must be recomputed.
     recheck_on: SettlementDate,
-    /// All terms that any desk has offered under the instruction's reference, each with the position of its last event
-    /// and whether it is open.
+    /// The offers that any desk has made under the instruction's reference, keyed by terms id. Each value is the
+    /// journal position of the offer's last event, and whether the offer is open.
     offered_terms: BTreeMap<TermsId, (u64, bool)>,
-    /// The terms in `offered_terms` that a desk proposed with the same legs, without queueing the instruction.
+    /// The terms id of a proposal that was made outside the queue with this instruction's reference and legs, if any.
+    /// The proposal is also tracked in `offered_terms`.
     proposed_terms: Option<TermsId>,
-    /// The instruction's settlement, held back while an offer with other terms still has to be withdrawn.
+    /// The settled outcome of the instruction, if it cannot be applied yet because an offer with different terms must
+    /// be withdrawn first.
     deferred_end: Option<InstructionEnd>,
-    /// Notified when the instruction has been refreshed or has ended.
+    /// The tasks to notify when the instruction's state is recomputed or becomes final.
     waiters: Vec<oneshot::Sender<()>>,
 }
 
 impl OpenEntry {
-    /// Whether the instruction could settle without any further action by this desk.
+    /// Whether the instruction could settle at any time, because it has a settlement attempt in flight or an open
+    /// offer.
     pub(super) const fn may_settle(&self) -> bool {
         self.attempt.is_some() || self.entry.is_offered
     }
@@ -78,26 +83,29 @@ pub(super) struct Book {
     pub(super) today: SettlementDate,
     /// Today, or the next business day if the desk is closed.
     business_day: SettlementDate,
-    /// Whether the entries have been reconciled with the journal. No state is recomputed until then.
+    /// Whether the open instructions have been reconciled with the journal since startup. Their states are not
+    /// recomputed until then.
     pub(super) is_started: bool,
     pub(super) entries: BTreeMap<u64, OpenEntry>,
     pub(super) by_reference_id: BTreeMap<NoteId, u64>,
     pub(super) by_state: BTreeSet<(QueuedState, u64)>,
     by_date: BTreeSet<(SettlementDate, u64)>,
     pub(super) unmatched: UnmatchedSides,
-    /// The open offers to the desk's parties by their positions, each with the instruction that it has matched.
+    /// The open offers to the desk's parties, keyed by journal position. Each offer is paired with the number of its
+    /// matched instruction, if any.
     offers: BTreeMap<u64, (Offer, Option<u64>)>,
     offers_by_terms: BTreeMap<TermsId, u64>,
     pub(super) queues: Queues,
     /// The instructions whose offers have to be withdrawn.
     to_retract: BTreeSet<u64>,
-    /// The instructions whose controls must be compared with the ledger, or written to it.
+    /// The instructions whose holds, approvals or amendments must be compared with the ledger, or written to it.
     pub(super) to_publish: BTreeSet<u64>,
-    /// Set when there is new work for the publisher.
+    /// Whether to wake the task that publishes holds, approvals and cancellations on the ledger, because it has new
+    /// work.
     pub(super) must_wake_publisher: bool,
     pub(super) attempts_in_flight: usize,
     pub(super) sums: InstructionTotals,
-    /// The highest position among the applied events.
+    /// The highest journal position among the events applied so far.
     newest_position: u64,
     stale: BTreeSet<u64>,
     /// The open instructions with changes that are not stored yet.
@@ -156,7 +164,8 @@ impl Book {
         Some(if self.is_closed() { dated.min(self.business_day) } else { dated })
     }
 
-    /// Adds an entry that is already stored, or that will be stored by a call to [`Self::edit`].
+    /// Adds an open instruction to the in-memory book without storing it. The instruction must already be stored, or be
+    /// stored later through [`Self::edit`].
     pub(super) fn insert(&mut self, entry: QueuedInstruction) {
         let (number, contribution, recheck_on) =
             (entry.number, TotalsContribution::new(&entry, entry.state), SettlementDate::default());
@@ -190,7 +199,7 @@ impl Book {
         self.entries.insert(number, open);
     }
 
-    /// Changes the stored fields of an open entry, and records the actor and the event in its history.
+    /// Changes the persistent fields of an open instruction, and records the actor and the event in its history.
     pub(super) fn edit(
         &mut self,
         number: u64,
@@ -205,7 +214,8 @@ impl Book {
         self.unsaved.insert(number);
     }
 
-    /// Marks an entry as stale and returns it, for a change to its in-memory state only.
+    /// Marks an open instruction for recomputation, and returns it. The caller may change only its in-memory state,
+    /// because the change is not stored.
     pub(super) fn mark_stale(&mut self, number: u64) -> Option<&mut OpenEntry> {
         self.stale.insert(number);
         self.entries.get_mut(&number)
@@ -216,7 +226,7 @@ impl Book {
         self.place_desk_hold(number, HoldReason::Suspended(reason.to_owned()));
     }
 
-    /// Places a hold on the desk's own behalf, unless the instruction already has a hold.
+    /// Puts an instruction on hold automatically, without a caller's request, unless it already has a hold.
     pub(super) fn place_desk_hold(&mut self, number: u64, reason: HoldReason) {
         if self.entries.get(&number).is_some_and(|open| open.entry.holds().is_empty()) {
             self.edit(number, DESK_ACTOR, format!("put it on hold: {reason}"), |entry| entry.hold = Some(reason));
@@ -243,8 +253,8 @@ impl Book {
             InstructionEnd::Expired(_) => (QueuedState::Expired, "let it expire"),
         };
         if entry.state == QueuedState::Cancelled {
-            // Record the cancellation before the references leave the queued set, so that the gate never lets them
-            // settle.
+            // Record the cancellation before removing the references from the set of queued references, so that an
+            // immediate instruction cannot use them in between.
             for (party, reference) in entry.references() {
                 self.add_cancellation(Cancellation {
                     party,
@@ -270,8 +280,8 @@ impl Book {
         self.ended.push(entry);
     }
 
-    /// Removes an instruction from the queues and the unmatched sides, and ends its match. A queued partner notices on
-    /// its next refresh.
+    /// Removes an instruction from the funding queues and the pool of unmatched trades, and dissolves its match. The
+    /// matched instruction, if any, is updated on its next refresh.
     pub(super) fn unmatch(&mut self, number: u64) {
         self.dequeue(number);
         self.unmatched.remove(SideId::Queued(number));
@@ -286,7 +296,8 @@ impl Book {
         }
     }
 
-    /// Returns a receiver that is notified when the entry may have changed, or `None` if the instruction has ended.
+    /// Returns a receiver that is notified when the instruction may have changed, or `None` if the instruction has
+    /// reached a final state.
     pub(super) fn watch(&mut self, number: u64) -> Option<oneshot::Receiver<()>> {
         let (waiters, (waiter, receiver)) = (&mut self.entries.get_mut(&number)?.waiters, oneshot::channel());
         waiters.retain(|waiter| !waiter.is_closed());
@@ -294,7 +305,8 @@ impl Book {
         Some(receiver)
     }
 
-    /// Recomputes the state of all stale entries, and returns the entries that must be stored.
+    /// Recomputes the state of every instruction that is marked as stale, and returns the instructions that must be
+    /// written to the store.
     pub(super) fn refresh(&mut self) -> Vec<QueuedInstruction> {
         while self.is_started
             && let Some(number) = self.stale.pop_first()
@@ -310,7 +322,8 @@ impl Book {
         unsaved.chain(std::mem::take(&mut self.ended)).collect()
     }
 
-    /// Returns `number`, followed by the matched open entry that settles together with it, if any.
+    /// Returns the numbers of the open instructions that settle together: `number`, followed by its matched
+    /// instruction, if any.
     pub(super) fn settlement_group(&self, number: u64) -> Vec<u64> {
         match self.entries.get(&number).map(|open| &open.entry.partner) {
             Some(Some((id @ SideId::Queued(partner), _))) if self.is_match(number, *id) => vec![number, *partner],
@@ -335,7 +348,7 @@ impl Book {
         obstacles.into_iter().find_map(|(holds, state)| holds.then_some(state))
     }
 
-    /// The counterparty's own reference for a side.
+    /// Returns the reference of the queued instruction or offer that `id` identifies.
     pub(super) fn reference_of(&self, id: SideId) -> Option<SettlementReference> {
         match id {
             SideId::Queued(number) => self.entries.get(&number).map(|open| open.entry.reference.clone()),
@@ -343,8 +356,8 @@ impl Book {
         }
     }
 
-    /// Returns a party that must sign for these entries, but whose current keys or marker secret the desk does not
-    /// have.
+    /// Returns a party that must sign for these instructions but cannot, because the desk is missing its current keys
+    /// or the secret that encrypts its on-ledger holds.
     pub(super) fn blocked_signer(&self, members: &[u64]) -> Option<Party> {
         let entries = members.iter().filter_map(|member| self.entries.get(member));
         entries.flat_map(|open| open.entry.details.signers()).find(|party| self.names.blocked_reason(party).is_some())
@@ -357,14 +370,14 @@ impl Book {
             && open.deferred_end.is_none()
     }
 
-    /// Whether the instruction may be submitted. A release or approval counts only once it is on the ledger, because
-    /// another desk may have stopped the instruction first.
+    /// Whether the instruction may be submitted. A hold release or an approval takes effect only once it is on the
+    /// ledger, because another desk may have held or cancelled the instruction first.
     pub(super) fn may_submit(&self, open: &OpenEntry) -> bool {
         self.may_proceed(open) && !open.entry.has_unpublished_controls()
     }
 
-    /// Whether the instruction's offer may stay open. It may not if the instruction is stopped, the terms differ, or
-    /// the buyer has proposed the trade itself.
+    /// Whether the instruction's offer may stay open. The offer must be withdrawn if the instruction is blocked from
+    /// settling, the terms differ, or the buyer has proposed the trade itself.
     fn may_stay_offered(&self, open: &OpenEntry) -> bool {
         let terms = open.entry.terms().id();
         let is_expected = |offered_terms| offered_terms == open.proposed_terms.unwrap_or(terms);
@@ -387,7 +400,7 @@ impl Book {
         }
     }
 
-    /// Whether the other side has this entry as its match.
+    /// Whether the trade side `other` is currently matched with instruction `number`.
     fn is_match(&self, number: u64, other: SideId) -> bool {
         match other {
             SideId::Queued(other) => {
@@ -440,7 +453,8 @@ impl Book {
         }
     }
 
-    /// Adds the members to the funding queues if they are waiting only for funds, and removes them otherwise.
+    /// Adds an instruction or matched pair (`members`) to the funding queues if it is waiting only for funds, and
+    /// removes it otherwise.
     fn enqueue(&mut self, number: u64, members: &[u64]) {
         let open: Vec<&OpenEntry> = members.iter().filter_map(|member| self.entries.get(member)).collect();
         let is_ready = open.iter().all(|open| self.may_submit(open) && !open.may_settle())

@@ -8,7 +8,8 @@ use ledger::{Leg, LogTime};
 use super::funds::{Account, FundingNeed};
 use super::queues::Rank;
 
-/// An instruction, or a matched pair, that waits only for funds.
+/// A settlement that could be netted: an instruction, or a matched pair of instructions, that is waiting only for
+/// funds.
 #[derive(Debug, Clone)]
 pub(super) struct NettingCandidate {
     pub(super) rank: Rank,
@@ -28,13 +29,13 @@ pub(super) struct NettingAccount {
 
 #[derive(Debug)]
 pub(super) struct NettingWindow {
-    /// The settlements that could be netted, sorted by rank.
+    /// The settlements that could be netted, sorted by priority and then by age.
     pub(super) candidates: Vec<NettingCandidate>,
-    /// Every account that the candidates draw on.
+    /// The available funds of every account that the netting candidates debit.
     pub(super) accounts: BTreeMap<Account, NettingAccount>,
     pub(super) now: LogTime,
-    /// Whether gross settlement is waiting for this netting run, in which case some candidates may have sufficient
-    /// funds.
+    /// Whether gross settlement is paused for this netting run. If so, some candidates may have enough funds to settle
+    /// on their own.
     pub(super) is_before_gross: bool,
 }
 

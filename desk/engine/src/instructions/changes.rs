@@ -1,7 +1,7 @@
-//! Holds, releases, approvals, amendments and cancellations.
+//! Applies holds, releases, approvals, amendments and cancellations to queued instructions.
 //!
-//! A change that stops an instruction takes effect only once the instruction can no longer settle: its attempt has
-//! ended, and its offer is withdrawn. If the instruction has settled by then, the response says so.
+//! A hold, amendment or cancellation takes effect only once the instruction can no longer settle: its settlement
+//! attempt has finished, and its offer is withdrawn. If the instruction has settled by then, the response says so.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +37,8 @@ pub(crate) struct SourceFile {
     pub(crate) needs_approval: bool,
 }
 
-/// How long a change waits for ledger reads that cover the journal's gaps.
+/// The timeout for reconciling an instruction before it is changed. Reconciliation queries the ledger for any history
+/// that the journal is missing.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a caller waits for a change. After the timeout, the change continues in the background.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(35);
@@ -51,7 +52,7 @@ pub(super) struct ChangeProcessor {
     pub(super) renderer: Arc<Renderer>,
     pub(super) queries: Arc<Queries>,
     pub(super) parser: Arc<RequestParser>,
-    /// One change at a time for each instruction.
+    /// Per-instruction locks, which serialise the changes to each instruction.
     pub(super) locks: RefCountedMap<tokio::sync::Mutex<()>>,
 }
 
@@ -105,7 +106,8 @@ impl ChangeProcessor {
         let timeout_error =
             || outcome_unknown("a settlement attempt is in flight. The change takes effect only if that attempt fails");
         let changed = timeout(RESPONSE_TIMEOUT, task).await.ok().and_then(Result::ok).ok_or_else(timeout_error)?;
-        // Sync even after a refusal, which may also reveal state that is not durable yet.
+        // Sync the store even if the change was refused, because the error may also reveal state that is not durable
+        // yet.
         self.state.store.sync().await.map_err(outcome_unknown)?;
         changed
     }
@@ -155,7 +157,8 @@ impl ChangeProcessor {
         }
         let actor = Actor::from_caller(caller, if file.is_some() { HoldSource::File } else { HoldSource::Request });
         let stops = usize::from(!matches!(change, QueuedChange::Release | QueuedChange::Approve));
-        // An instruction's first stop catches up only after blocking new attempts, so that none starts in the meantime.
+        // Catch up with the ledger first, unless this change holds, amends or cancels an instruction that could still
+        // settle. Such a change must block new settlement attempts first, so that none starts during the catch-up.
         let catches_up_first = before.end.is_none() && (stops == 0 || before.stop_reason().is_some());
         if catches_up_first {
             self.catch_up(before).await;
@@ -169,8 +172,8 @@ impl ChangeProcessor {
         }
         self.state.with_book(|book| book.mark_stale(number).into_iter().for_each(|open| open.pending_stops += stops));
         if stops > 0 && before.end.is_none() && !is_injected(InjectedBug::StopAcknowledgedEarly) {
-            // Another desk may have settled or offered the instruction. A stop takes effect even while the ledger is
-            // down.
+            // Catch up with the ledger, because another desk may have settled the instruction or made an offer for it.
+            // The change takes effect even if the ledger is unreachable.
             if !catches_up_first {
                 self.catch_up(before.clone()).await;
             }
@@ -205,7 +208,8 @@ impl ChangeProcessor {
         drop(timeout(READ_TIMEOUT, Box::pin(read)).await);
     }
 
-    /// Applies only the fields that the change affects, because the desk may have changed other fields in the meantime.
+    /// Applies a validated change to the open instruction. Writes only the affected fields, because the desk may have
+    /// changed other fields in the meantime.
     fn apply(
         &self,
         book: &mut Book,
@@ -257,7 +261,7 @@ impl ChangeProcessor {
     ) -> Result<Option<QueuedInstruction>, EngineError> {
         let (signers, mut after) = (before.details.signers(), before.clone());
         if matches!(change, QueuedChange::Hold | QueuedChange::Cancel) {
-            // either party of a swap may stop it
+            // Require permission for only one signer, because either party of a swap may hold or cancel it.
             signers.iter().map(|party| caller.may_act_for(party)).reduce(Result::or).transpose()?;
         } else {
             signers.iter().try_for_each(|party| caller.may_act_for(party))?;
@@ -293,7 +297,7 @@ impl ChangeProcessor {
             }
             QueuedChange::Hold => {
                 after.place_hold(actor, now);
-                // a repeated hold only writes a marker, which a preview does not show
+                // Preview a repeated hold as having no effect, because it only records the hold on the ledger again.
                 if is_dry_run && after.holds() == before.holds() {
                     return Ok(None);
                 }

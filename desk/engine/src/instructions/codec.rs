@@ -1,7 +1,7 @@
 //! The stored form of hold reasons and history events.
 //!
-//! Format 1 stored both as English sentences. The sentences here are part of that format: never reword them. What users read is
-//! written by the types' `Display`.
+//! Version 1 of the storage format encoded both as English sentences. Never reword the sentences in this module,
+//! because they are part of that format. User-facing text comes from the types' `Display` implementations.
 
 use std::io::{self, Read, Write};
 
@@ -15,8 +15,8 @@ const BACKUP_HOLD_TEXT: &str = "the desk has started from a backup, which lacks 
     Repeat those, then release it, or all such with POST /v1/day/release";
 const NEW_JOURNAL_HOLD_TEXT: &str = "the desk has started with a new journal, so the ledger may have been restored or replaced. \
     If it is still to settle, release it, or all such with POST /v1/day/release";
-/// The stored text before and after the token's name, for each hold source. The file entry must come first, because it
-/// has the same suffix as the request entry.
+/// The prefix and suffix that surround the caller's name in the stored text of a hold, for each hold source.
+/// `HoldSource::File` must come first, because it has the same suffix as `HoldSource::Request`.
 const CALLER_HOLD_TEMPLATES: [(HoldSource, &str, &str); 3] = [
     (HoldSource::File, "a file of ", " has put it on hold"),
     (HoldSource::Request, "", " has put it on hold"),

@@ -21,7 +21,8 @@ pub(super) use controls::{Actor, InstructionControls};
 
 /// The maximum number of steps in an instruction's history. The first step and the newest ones are retained.
 const HISTORY_STEPS_MAX: usize = 200;
-/// The actor name of the desk itself in an instruction's history. No token can have this name.
+/// The actor name under which the desk's automatic actions appear in an instruction's history. No access token can have
+/// this name.
 pub(super) const DESK_ACTOR: &str = "the desk";
 
 /// The lifecycle state of a queued instruction. `settled`, `cancelled` and `expired` are final.
@@ -139,7 +140,7 @@ impl InstructionDetails {
     }
 }
 
-/// How an instruction has ended.
+/// The final outcome of a queued instruction: settled, cancelled or expired.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) enum InstructionEnd {
     Settled {
@@ -149,7 +150,7 @@ pub(super) enum InstructionEnd {
         legs: Vec<Leg>,
         is_netted: bool,
     },
-    /// The instruction was cancelled by the token with this name.
+    /// The instruction was cancelled. Contains the name of the access token that cancelled it.
     Cancelled(String),
     /// The instruction expired while it was in this state.
     Expired(QueuedState),
@@ -157,36 +158,38 @@ pub(super) enum InstructionEnd {
 
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct QueuedInstruction {
-    /// The instruction's serial number, which increases with the time of queueing.
+    /// The instruction's serial number, assigned in the order in which instructions are queued.
     pub(super) number: u64,
     pub(super) reference: SettlementReference,
     pub(super) details: InstructionDetails,
     /// The digest of the original details, which identifies a resubmission even after an amendment.
     pub(super) original_digest: [u8; 32],
-    /// Starts at 1, and increases with each amendment.
+    /// The instruction's version, which starts at 1 and increases with each amendment.
     pub(super) version: u32,
-    /// The effective last day. Like `tolerance`, it comes from the details or else from the defaults.
+    /// The last day on which settlement is attempted: the date given in `details`, or else the default.
     pub(super) last_day: SettlementDate,
     pub(super) tolerance: Quantity,
-    /// Whether the counterparty of a trade instructs at another desk.
+    /// Whether the counterparty submits its side of the trade at another desk.
     pub(super) is_remote: bool,
     /// The id of the file that the instruction came from.
     pub(super) file: Option<u64>,
     pub(super) approval: Approval,
-    /// The names of the tokens that submitted or amended the instruction.
+    /// The names of the access tokens that submitted or amended the instruction.
     pub(super) authors: Vec<String>,
-    /// The hold that the desk itself placed. Holds placed by tokens are in `controls`.
+    /// The hold that the desk itself placed, if any. Holds that callers requested are stored in `controls`.
     pub(super) hold: Option<HoldReason>,
     /// The matched side of the trade, with the counterparty's reference.
     pub(super) partner: Option<(SideId, SettlementReference)>,
     /// Whether the instruction's offer is open on the ledger.
     pub(super) is_offered: bool,
-    /// The last state other than `settling`, or `settling` if there has been no other.
+    /// The instruction's last stored state. The transient state `settling` is stored only as the initial value.
     pub(super) state: QueuedState,
-    /// How the instruction ended, and when the desk learned of that.
+    /// The instruction's final outcome and the time at which the desk learned of it, or `None` while the instruction is
+    /// open.
     pub(super) end: Option<(InstructionEnd, LogTime)>,
     pub(super) history: Vec<HistoryStep>,
-    /// The holds, approvals and cancellations shared between desks. Format 2 stores them after the other fields.
+    /// The holds, approvals and cancellations shared between desks. Version 2 of the storage format appends them after
+    /// the other fields.
     #[borsh(skip)]
     pub(super) controls: InstructionControls,
 }
@@ -211,13 +214,16 @@ impl QueuedInstruction {
         Terms::referenced(self.details.legs(), &self.party(), &self.reference)
     }
 
-    /// Whether the instruction reaches its counterparty through an offer on the ledger.
+    /// Whether the instruction settles through an offer on the ledger, because it sells to a counterparty at another
+    /// desk.
     pub(super) fn makes_offers(&self) -> bool {
         self.is_remote && self.details.action == QueuedAction::Trade && !self.details.is_purchase()
     }
 
-    /// Whether `record`, found under the instruction's reference, is an unsettled offer. An offer imported from the
-    /// ledger's state, or a plain proposal, is recognised by its terms.
+    /// Whether `record` is an unsettled offer for this instruction. The record must have been found under the
+    /// instruction's reference.
+    ///
+    /// A direct proposal, or an offer imported from the ledger's state, is recognised by its terms id.
     pub(super) fn is_offered_by(&self, record: &SettlementRecord) -> bool {
         let is_derived = record.event_with_reference(&self.party(), &self.reference).is_none()
             && OfferReference::from_record(record).is_some();
@@ -226,21 +232,22 @@ impl QueuedInstruction {
             && (is_derived || record.terms == Some(self.terms().id()))
     }
 
-    /// Whether `record` is an unqueued proposal of the same legs by the instruction's party. The terms may have the
-    /// nonce of another reference.
+    /// Whether `record` is a direct (not queued) proposal with this instruction's party, reference and legs. The nonce
+    /// is ignored, because it may be derived from another reference.
     pub(super) fn is_proposed_by(&self, record: &SettlementRecord) -> bool {
         record.event_with_reference(&self.party(), &self.reference) == Some(EventKind::Proposed)
             && record.has_legs(&self.details.legs())
     }
 
-    /// Returns the offer reference with number 0. Offers with the same date and common reference are numbered
-    /// consecutively from 1, so that all can be looked up on the ledger.
+    /// Returns the template for this instruction's offer references, with offer number 0. Offers with the same date and
+    /// common reference are numbered consecutively from 1, so that all can be looked up on the ledger.
     pub(super) fn base_offer_reference(&self) -> OfferReference<'_> {
         let (date, common) = (self.details.date, self.details.common_reference.as_ref().map(reference_hash));
         OfferReference { seller_reference: self.reference.as_str(), number: 0, date, common_reference_hash: common }
     }
 
-    /// Returns the instruction's side for matching, or `None` if it is not a trade.
+    /// Returns this instruction as one side of a trade, for matching with the counterparty's side. Returns `None` if
+    /// the instruction is not a trade.
     pub(super) fn side(&self) -> Option<Side> {
         let receive = self.details.receive.filter(|_| self.details.action == QueuedAction::Trade)?;
         let [security, cash] = security_and_cash([self.details.deliver, receive]);
@@ -263,7 +270,7 @@ impl QueuedInstruction {
         [deliver].into_iter().chain(self.details.receive).collect()
     }
 
-    /// Returns the maximum delivery of each of the instruction's signers.
+    /// Returns the most that each of the instruction's signers may have to deliver, including the cash tolerance.
     pub(super) fn deliveries(&self) -> impl Iterator<Item = Delivery> {
         self.reference_ids().into_iter().zip(self.legs_with_tolerance()).map(|(note, leg)| Delivery {
             reference: Some(note),

@@ -1,5 +1,5 @@
-//! Finds cancelled instructions that settled anyway, through a wallet or an older desk. The book detects the same for
-//! open instructions.
+//! Finds cancelled instructions that settled anyway, through a wallet or a desk of an older version. Open instructions
+//! are checked separately, as ledger events are applied to them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,8 @@ use crate::model::record::SettlementStatus;
 
 /// The number of instructions per comparison with the journal. Each comparison blocks payments from using the journal.
 const PAGE_ENTRIES: usize = 256;
-/// The pause after a sweep, as a multiple of the sweep's duration. The pause is at least [`PAUSE_MIN`].
+/// The pause after a scan of all cancelled instructions, as a multiple of the scan's duration. The pause is at least
+/// [`PAUSE_MIN`].
 const PAUSE_FACTOR: u32 = 100;
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 
@@ -43,7 +44,7 @@ impl Auditor {
         }
     }
 
-    /// Checks all cancelled instructions.
+    /// Checks all cancelled instructions against the journal, and flags any that settled anyway.
     pub(super) async fn sweep(&self) -> Result<(), Problem> {
         let mut before = u64::MAX;
         loop {
@@ -60,7 +61,8 @@ impl Auditor {
         }
     }
 
-    /// Checks whether an ended instruction has settled despite a stop, and returns it with any such exception recorded.
+    /// Checks whether an instruction has settled although it was cancelled, or had expired while held or unapproved.
+    /// Returns the instruction with any such violation recorded.
     pub(super) async fn check_for_exception(&self, mut entry: QueuedInstruction) -> Result<QueuedInstruction, Problem> {
         let stop = match &entry.end {
             Some((InstructionEnd::Cancelled(_), _)) => Some(StopReason::Cancelled),
@@ -70,8 +72,8 @@ impl Auditor {
         let Some(stop) = stop.filter(|_| entry.controls.exception.is_none()) else { return Ok(entry) };
         for reference in entry.references() {
             let Some(record) = self.reconciler.settlement_using(&reference).await? else { continue };
-            // Not an exception: the desk itself advises cancelling an instruction whose reference was used for
-            // something else.
+            // Do not report a violation if the instruction was suspended because another settlement had used its
+            // reference. The desk itself advises cancelling such an instruction.
             let was_known = matches!(entry.hold, Some(HoldReason::Suspended(_))) && !entry.has_settled_as(&record);
             let is_visible = entry.details.signers().iter().all(|party| record.involves(party));
             if record.status() == SettlementStatus::Settled && is_visible && !was_known {

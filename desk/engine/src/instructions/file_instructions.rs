@@ -1,5 +1,4 @@
-//! Operations of trade files on queued instructions: the changes that a line requests, and the approval of a whole
-//! file.
+//! Applies trade files to queued instructions: makes the changes that each line requests, and approves whole files.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -53,14 +52,14 @@ pub(crate) struct LineRequest {
     pub(crate) file: Option<u64>,
     pub(crate) cancels: bool,
     pub(crate) holds: bool,
-    /// Whether the hold or cancellation needs no further marker, because an earlier phase of the file wrote one or this
-    /// is a dry run.
+    /// Whether to skip recording the line's hold or cancellation on the ledger. Set in a dry run, and if an earlier
+    /// phase of processing the file has already recorded it.
     pub(crate) is_stop_recorded: bool,
     pub(crate) amends: bool,
     /// The line's terms, or `None` if they are to be ignored.
     pub(crate) terms: Option<StatedTerms>,
-    /// The terms with which the file would queue the instruction from scratch, if the file also has the row being
-    /// amended.
+    /// The terms with which the file would queue the instruction if it were new. They are set only if the file contains
+    /// both an amendment and the original row.
     pub(crate) terms_if_new: Option<StatedTerms>,
 }
 
@@ -130,7 +129,7 @@ impl StatedTerms {
     }
 }
 
-/// The operations of files on queued instructions.
+/// Looks up, changes and approves queued instructions on behalf of trade files.
 #[derive(Debug)]
 pub(crate) struct FileChanges {
     pub(super) engine: Arc<InstructionDependencies>,
@@ -141,8 +140,8 @@ pub(crate) struct FileChanges {
 }
 
 impl FileChanges {
-    /// Returns the number of the instruction with each reference. A cancelled or expired instruction counts until its
-    /// reference is used on the ledger.
+    /// Returns the serial number of the queued instruction for each reference, if any. A cancelled or expired
+    /// instruction is included until its reference is used on the ledger.
     pub(crate) async fn effective_instruction_numbers(
         &self,
         references: Vec<(Party, SettlementReference)>,
@@ -157,7 +156,7 @@ impl FileChanges {
         Ok(numbers)
     }
 
-    /// The legs of the instruction that a party has queued under a reference.
+    /// Returns the legs of the instruction that `party` has queued under `reference`, if any.
     pub(crate) async fn legs_of(
         &self,
         party: Party,
@@ -210,7 +209,8 @@ impl FileChanges {
                 || (entry.state == QueuedState::Cancelled && request.is_stop_recorded);
             return Ok(if is_over { Vec::new() } else { vec![QueuedChange::Cancel] });
         }
-        // A hold that the desk placed after a restore is released in bulk, so it cannot substitute for this hold.
+        // Treat the instruction as already held only if it has a hold at the caller's own privilege level. An automatic
+        // hold after a restore is not enough, because those holds are released in bulk.
         let is_held = request.is_stop_recorded && entry.merged_control().holds.contains_key(&caller.hold_level());
         let mut changes: Vec<_> =
             (request.holds && !is_held && entry.end.is_none()).then_some(QueuedChange::Hold).into_iter().collect();
@@ -240,7 +240,8 @@ impl FileChanges {
                 ));
             }
         }
-        // The file that has just queued the instruction may be a replay from before another desk's hold.
+        // Do not let the file that queued the instruction release a hold, because it may be a resubmitted file that
+        // predates another desk's hold.
         let is_first_file = request.file.is_some() && request.file == entry.file;
         let is_held_by_file =
             !is_first_file && !entry.releasable_holds(Actor::from_caller(caller, HoldSource::File)).is_empty();
@@ -276,7 +277,7 @@ impl FileChanges {
         })
     }
 
-    /// An instruction as it is now, and whether its party pays the cash of a trade.
+    /// Returns the current view of an instruction, and whether its party is the buyer in a trade.
     pub(crate) async fn view_for_line(
         &self,
         visibility: &Visibility,
@@ -366,7 +367,8 @@ impl FileChanges {
         });
     }
 
-    /// Blocks immediate instructions with this reference while the guard is held. See [`Reconciler::claim`].
+    /// Blocks immediate instructions with this reference until the returned guard is dropped. See
+    /// [`Reconciler::claim`].
     pub(crate) async fn claim_reference(
         &self,
         party: Party,

@@ -1,7 +1,7 @@
 //! Tracks the free funds of the parties with waiting instructions, and schedules rereads of their balances.
 //!
-//! The amounts are estimates, and the ledger decides. An overestimate makes an attempt fail, and an underestimate is
-//! corrected when an attempt ends.
+//! The amounts are estimates, and only the ledger is authoritative. An overestimate makes a settlement attempt fail,
+//! and an underestimate is corrected when an attempt finishes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,22 +11,22 @@ use tokio::time::Instant;
 
 /// The maximum number of balance reads in flight.
 const CONCURRENT_READS_MAX: usize = 8;
-/// The pause before rereading a balance after incoming funds, as a multiple of the cost of a read, so that payments are
-/// not slowed.
+/// The pause before rereading a balance after incoming funds, as a multiple of the duration of a read. The pause keeps
+/// rereads from slowing payments down.
 const PAUSE_FACTOR: u32 = 9;
-/// The pause before a periodic reread that no event has prompted, as a multiple of the cost of a read.
+/// The pause before a periodic reread of a balance, as a multiple of the duration of a read.
 const SWEEP_PAUSE_FACTOR: u32 = 99;
-/// The cap on the estimated cost of a party's first balance read.
+/// The cap on the estimated duration of a party's balance reads, used until a second read has been timed.
 const FIRST_READ_COST_MAX: Duration = Duration::from_millis(100);
 /// The minimum pause before a reread that is not urgent.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 
 /// A party's holding of one asset.
 pub(super) type Account = (Party, AssetType);
-/// Minor units by asset.
+/// The amount of each asset, in minor units.
 pub(super) type Amounts = BTreeMap<AssetType, i128>;
 
-/// The amount that an attempt debits from an account.
+/// The amount that a settlement needs to debit from one account.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct FundingNeed {
     pub(super) account: Account,
@@ -35,19 +35,20 @@ pub(super) struct FundingNeed {
 
 #[derive(Debug, Default)]
 struct PartyFunds {
-    /// The number of waiting or in-flight needs that draw on this party.
+    /// The number of waiting or in-flight debits against this party's funds.
     need_count: usize,
-    /// The free funds at the last read, less what attempts may have spent since.
+    /// The available balances at the last read, minus the amounts that settlement attempts may have spent since.
     free: Option<Amounts>,
-    /// The tick at which the last completed read started.
+    /// The sequence number of the party's last completed balance read.
     read_tick: u64,
     /// The funds reserved by the attempts in flight.
     reserved: Amounts,
-    /// The tick of the read in flight, and the reservations that its result may not reflect.
+    /// The sequence number of the balance read in flight, and the reserved amounts that its result may not reflect.
     read_in_flight: Option<(u64, Amounts)>,
-    /// How long the last read took.
+    /// How long the last read of the party's balances took.
     last_read_duration: Option<Duration>,
-    /// When the last read finished, and the estimated cost of a read.
+    /// The time at which the last balance read finished, and the estimated duration of a read. Together they determine
+    /// the pause before the next read.
     throttle: Option<(Instant, Duration)>,
     /// The assets that the party's instructions have needed.
     assets: BTreeSet<AssetType>,
@@ -56,13 +57,12 @@ struct PartyFunds {
 #[derive(Debug, Default)]
 pub(super) struct Funds {
     parties: BTreeMap<Party, PartyFunds>,
-    /// The parties to read immediately. Those in `stale` are read after a pause, and those in `swept` after a longer
-    /// pause.
+    /// The parties whose balances must be read immediately, without the pause that applies to other rereads.
     urgent: BTreeSet<Party>,
     stale: BTreeSet<Party>,
     swept: BTreeSet<Party>,
     reads_in_flight: usize,
-    /// Counts the reads that have begun.
+    /// The number of balance reads started so far, which is also the sequence number of the latest read.
     tick: u64,
 }
 
@@ -79,7 +79,7 @@ impl Funds {
         Some(self.parties.get(party)?.free.as_ref()?.get(asset).copied().unwrap_or_default().max(0))
     }
 
-    /// Whether a read of the party's funds that started after `tick` has completed.
+    /// Whether the party's last completed balance read has a sequence number greater than `read_number`.
     pub(super) fn was_read_after(&self, party: &Party, tick: u64) -> bool {
         self.parties.get(party).is_some_and(|funds| funds.read_tick > tick)
     }
@@ -114,7 +114,7 @@ impl Funds {
         self.unwatch(party);
     }
 
-    /// Schedules a reread, because the account may have received funds.
+    /// Schedules a new read of the account's balance, because the account may have received funds.
     pub(super) fn mark_stale(&mut self, (party, asset): Account) {
         if self.parties.get(&party).is_some_and(|funds| funds.assets.contains(&asset)) {
             self.stale.insert(party);
@@ -133,12 +133,12 @@ impl Funds {
         self.reads_in_flight > 0 || self.has_reads_to_begin()
     }
 
-    /// Whether the estimates reflect all known incoming funds.
+    /// Whether the estimated balances reflect all known incoming funds.
     pub(super) fn are_current(&self) -> bool {
         self.reads_in_flight == 0 && self.urgent.is_empty() && self.stale.is_empty()
     }
 
-    /// Marks the reads that are due as started, and returns their parties.
+    /// Marks the balance reads that are due as started, and returns the parties whose balances must be read.
     pub(super) fn begin_reads(&mut self) -> Vec<Party> {
         let now = Instant::now();
         let is_idle = |party: &&Party| self.parties.get(party).is_some_and(|funds| funds.read_in_flight.is_none());

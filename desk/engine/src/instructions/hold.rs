@@ -1,17 +1,19 @@
-//! Why an instruction is on hold.
+//! The reasons for which a queued instruction can be on hold.
 
 use std::fmt;
 
 use crate::model::control::HoldSource;
 
-/// Who placed a hold, and therefore what releases it.
+/// The reason why an instruction is on hold, which determines how the hold can be released.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum HoldReason {
-    /// The token with this name requested the hold. Format 2 stores such a hold with the controls.
+    /// A caller requested the hold. Contains the name of its access token, and how it made the request. Since storage
+    /// format 2, these holds are stored in `InstructionControls`.
     Caller(String, HoldSource),
-    /// The desk started from a backup.
+    /// The desk placed the hold because it started from a backup, which may be missing later holds and cancellations.
     Backup,
-    /// The desk started with a new journal.
+    /// The desk placed the hold because it started with a new journal, so the ledger may have been restored or
+    /// replaced.
     NewJournal,
     /// The desk found a problem that needs an operator. The text is only displayed.
     Suspended(String),

@@ -1,4 +1,4 @@
-//! Admits new instructions into the book, at most one per reference.
+//! Validates and queues new instructions, at most one per reference.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,14 +28,16 @@ use crate::settle::gate::ReferenceGuard;
 
 /// The maximum number of open instructions. Each takes about three kilobytes of memory.
 const OPEN_INSTRUCTIONS_MAX: usize = 500_000;
-/// The number of instructions that enter the book together, so that their priorities apply among them.
+/// The maximum number of instructions that are queued in one step. Instructions that are queued together compete for
+/// funds by priority.
 const ADMISSION_BATCH_MAX: usize = 1_024;
-/// How long a request waits to catch up with the ledger. It can be short, because every attempt catches up again.
+/// How long a request waits for the journal to catch up with the ledger. The timeout can be short, because every
+/// settlement attempt catches up again.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of requests that are parsed concurrently.
 const CONCURRENT_DRAFTS_MAX: usize = 64;
 
-/// A parsed instruction that is not admitted yet, with its related journal records.
+/// A parsed instruction that has not been queued yet, with its related journal records.
 struct Draft {
     entry: QueuedInstruction,
     /// The settlement that has already used one of the instruction's references.
@@ -44,17 +46,17 @@ struct Draft {
     prior_offer: Option<SettlementRecord>,
     chains: Vec<ControlChain>,
     hold: Option<HoldSource>,
-    /// Held until the instruction is in the book.
+    /// The guard that keeps immediate instructions from using the references until this instruction is queued.
     _claim: Option<ReferenceGuard>,
 }
 
-/// Whether an instruction is new.
+/// The classification of a submitted instruction: new, or a resubmission of the instruction with the given number.
 enum Admission {
     New(Box<Draft>),
     Resubmission(u64),
 }
 
-/// Admits new instructions.
+/// Validates new instructions and queues them.
 #[derive(Debug)]
 pub(super) struct Intake {
     pub(super) engine: Arc<InstructionDependencies>,
@@ -63,7 +65,8 @@ pub(super) struct Intake {
     pub(super) renderer: Arc<Renderer>,
     pub(super) queries: Arc<Queries>,
     pub(super) parser: Arc<RequestParser>,
-    /// The number of the newest instruction. It is locked while new ones are admitted, and while the settings change.
+    /// The serial number of the newest instruction. The lock is held while new instructions are queued, and while the
+    /// settings change.
     pub(super) last_number: tokio::sync::Mutex<u64>,
 }
 
@@ -200,7 +203,8 @@ impl Intake {
                 book.insert(entry);
                 book.edit(number, caller.name(), event, |_entry| {});
                 book.merge_controls(number, &chains);
-                // A release may have committed since the markers were read.
+                // Make the publisher task reread the instruction's holds from the ledger, because a release may have
+                // committed since they were read.
                 book.must_wake_publisher |=
                     chains.iter().any(|it| !it.revisions.is_empty()) && book.to_publish.insert(number);
                 prior_offer.iter().for_each(|record| book.apply(record));
@@ -281,8 +285,8 @@ impl Intake {
         self.engine.gate.totals.refresh(&self.engine.gate.rules()).await
     }
 
-    /// Decides whether a draft is new or a resubmission. `existing` lists the instructions that already have the
-    /// draft's references.
+    /// Decides whether a parsed instruction is new or a resubmission. `existing` lists the numbers of the instructions
+    /// that already use its references.
     async fn classify_draft(
         &self,
         caller: &dyn Caller,

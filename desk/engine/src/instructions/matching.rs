@@ -1,7 +1,8 @@
-//! Finds the other side of a trade among those that have no match yet.
+//! Matches the buyer's and the seller's instructions (the two *sides*) of a trade.
 //!
-//! Sides match if parties, security and quantity are equal, the cash is within the buyer's tolerance, and neither their dates nor
-//! their common references differ. A side that shares a reference comes first, then the one with the same cash, then the oldest.
+//! Two sides match if their parties, security and quantity are equal, the cash is within the buyer's tolerance, and
+//! neither their dates nor their common references differ. Among several matches, a side that shares a reference is
+//! preferred, then a side with the same cash amount, then the oldest.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,14 +20,14 @@ const CURRENCIES: &str = "AED AFN ALL AMD ANG AOA ARS AUD AWG AZN BAM BBD BDT BG
     MUR MVR MWK MXN MYR MZN NAD NGN NIO NOK NPR NZD OMR PAB PEN PGK PHP PKR PLN PYG QAR RON RSD RUB RWF SAR SBD SCR SDG SEK SGD SHP \
     SLE SOS SRD SSP STN SYP SZL THB TJS TMT TND TOP TRY TTD TWD TZS UAH UGX USD UYU UZS VES VND VUV WST XAF XCD XCG XOF XPF YER ZAR \
     ZMW ZWG";
-/// How many of the newest sides between two parties are searched for near matches, in addition to the sides that share
-/// a reference.
+/// How many of the most recent unmatched trades between two parties are searched for near matches. Trades that share a
+/// reference are always searched too.
 const NEAR_MATCH_SCAN_MAX: usize = 1_000;
-/// The maximum number of near matches shown for one side.
+/// The maximum number of near matches shown for one unmatched trade.
 const NEAR_MATCHES_MAX: usize = 3;
 
-/// Sorts a trade's legs into security and cash. The cash leg is the currency. If both or neither are currencies, it is
-/// the symbol that sorts last.
+/// Sorts a trade's legs into security and cash. The cash leg is the leg whose asset is a currency. If both or neither
+/// are currencies, it is the leg whose symbol sorts last.
 pub(super) fn security_and_cash(mut legs: [Leg; 2]) -> [Leg; 2] {
     legs.sort_by_cached_key(|leg| (is_currency(&leg.asset), leg.asset.symbol, leg.asset.issuer, leg.payer));
     legs
@@ -45,9 +46,9 @@ pub(super) fn reference_hash(reference: &SettlementReference) -> u64 {
 /// Identifies one side of a trade. Within a variant, older sides sort first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub(super) enum SideId {
-    /// The number of a queued instruction.
+    /// A trade side that is queued at this desk, identified by its instruction number.
     Queued(u64),
-    /// The position of a proposal on the ledger.
+    /// A trade side that was offered on the ledger, identified by the offer's journal position.
     Offer(u64),
 }
 
@@ -60,7 +61,7 @@ pub(super) struct Side {
     /// The cash difference that a buyer accepts. Zero for a seller.
     pub(super) tolerance: Quantity,
     pub(super) date: Option<SettlementDate>,
-    /// The hash of the party's own reference. The next field hashes the common reference.
+    /// The hash of the party's own reference.
     pub(super) own_reference_hash: u64,
     pub(super) common_reference_hash: Option<u64>,
 }
@@ -68,7 +69,7 @@ pub(super) struct Side {
 /// A field in which two sides of a trade differ.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SideField {
-    /// Both buy, or both sell.
+    /// The trade directions conflict: both parties buy, or both sell.
     Direction,
     Security,
     Quantity,
@@ -81,8 +82,11 @@ pub(super) enum SideField {
 type PartyPair = (Party, Party);
 /// The fields that must match exactly: parties, direction, security, quantity and cash asset.
 type MatchBucket = (PartyPair, bool, AssetType, Quantity, AssetType);
-/// A side's cash amount, tolerance, date and whether it has a common reference. Sides with the same bucket and variant
-/// match the same counterparts, unless their common references differ.
+/// The fields of a trade side that need not match exactly: cash amount, tolerance, date and whether it has a common
+/// reference.
+///
+/// Sides that are equal in these fields and in their `MatchBucket` match the same counterparts, unless their common
+/// references differ.
 type MatchVariant = (Quantity, Quantity, Option<SettlementDate>, bool);
 
 impl Side {
@@ -135,7 +139,7 @@ fn both_set_and_differ<T: PartialEq>(one: Option<T>, other: Option<T>) -> bool {
     one.zip(other).is_some_and(|(one, other)| one != other)
 }
 
-/// The sides that wait for a match.
+/// The buy and sell sides of trades that are waiting for a matching counterparty side, indexed for matching.
 #[derive(Debug, Default)]
 pub(super) struct UnmatchedSides {
     sides: BTreeMap<SideId, Side>,
@@ -148,9 +152,11 @@ const SIDE_ID_MIN: SideId = SideId::Queued(0);
 const SIDE_ID_MAX: SideId = SideId::Offer(u64::MAX);
 
 impl UnmatchedSides {
-    /// Removes and returns the matching side, or inserts `side` if there is no match.
+    /// Removes and returns the counterparty's trade side that matches `side`. If there is none, adds `side` to the
+    /// unmatched sides.
     pub(super) fn match_or_insert(&mut self, id: SideId, side: Side) -> Option<SideId> {
-        // Two offers never match each other here, because their senders must settle them.
+        // Match an offer only with queued instructions. Two offers never match each other here, because their senders
+        // must settle them.
         let newest = if matches!(id, SideId::Offer(_)) { SideId::Queued(u64::MAX) } else { SIDE_ID_MAX };
         let is_match = |(id, other): &(SideId, &Side)| *id <= newest && side.differences(other).next().is_none();
         let sharing_reference = self.sharing_reference(&side).find(is_match).map(|(other, _)| other);
@@ -180,7 +186,8 @@ impl UnmatchedSides {
         }
     }
 
-    /// The counterparty's sides that share a reference with this one, or differ from it in one field.
+    /// Returns the counterparty's unmatched trades that share a reference with `side`, or differ from it in exactly one
+    /// field.
     pub(super) fn near_matches(&self, side: &Side) -> Vec<(SideId, Side, Vec<SideField>)> {
         let pair = side.reversed_pair();
         let newest = self.by_pair.range((pair, SIDE_ID_MIN)..=(pair, SIDE_ID_MAX)).rev().take(NEAR_MATCH_SCAN_MAX);

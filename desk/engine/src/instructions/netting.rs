@@ -1,10 +1,11 @@
 //! The netting task, which settles sets of instructions that have insufficient funds to settle individually.
 //!
 //! ```text
-//! a change in the queues ─► window ─► choice (off the runtime) ─► still as it was? ─► one attempt for each set
+//! queue change ─► netting window ─► select sets (off the runtime) ─► recheck the queues ─► one attempt per set
 //! ```
-//! The book is not locked while sets are chosen, and nothing is reserved. A set that has become stale is dropped. Gross
-//! settlement is then paused for the next netting run, so that a busy desk cannot starve netting.
+//! While netting sets are being chosen, the open instructions are not locked and no funds are reserved. A set that has
+//! become stale is dropped. Gross settlement is then paused for the next netting run, so that a busy desk cannot starve
+//! netting.
 
 mod weights;
 mod choice;
@@ -30,18 +31,18 @@ use crate::settle::settler::NettingFailure;
 
 use choice::NettingRules;
 
-/// The time limit for choosing sets, even if the work budget is not exhausted.
+/// The time limit for choosing netting sets, even if the solver's work budget is not exhausted.
 const CHOICE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The delay before a netting run, which lets related changes accumulate.
 const GATHER_PAUSE: Duration = Duration::from_millis(10);
 /// How long gross settlement stays paused while balances are being read.
 const FUNDS_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long no funds must arrive before a request's funding counts as complete: first for an idle desk, then for a busy
-/// one.
+/// How long netting waits after the last incoming payment before it assumes that no related payments follow. The first
+/// value applies to an idle desk, and the second to a busy desk.
 const FUNDING_QUIET_PERIODS: [Duration; 2] = [Duration::from_millis(30), Duration::from_millis(400)];
 /// The polling interval while netting waits for balances to be read.
 const FUNDS_POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// The pause after a netting run that found no set, as a multiple of the run's duration.
+/// The pause after a netting run that found nothing to net, as a multiple of the run's duration.
 const PAUSE_FACTOR: u32 = 3;
 /// Chooses and submits netting sets.
 #[derive(Debug)]
@@ -63,8 +64,8 @@ impl Netter {
             self.state.netting.is_choosing.store(true, Ordering::Relaxed);
             let (is_gross_paused, sets) = self.choose_sets().await;
             let attempts: Vec<Option<Attempt>> = self.state.with_book(|book| {
-                // A pause of gross settlement that started during this run is for settlements that the run has not
-                // seen, so it stays.
+                // Resume gross settlement only if it was paused before this netting run began. A later pause must stay
+                // in effect, because it is for settlements that this run has not examined.
                 if is_gross_paused {
                     if sets.is_empty() && book.queues.funded_at().is_some() {
                         book.queues.ignore_funding_until(Instant::now() + started_at.elapsed() * PAUSE_FACTOR);
@@ -82,8 +83,8 @@ impl Netter {
         }
     }
 
-    /// Waits until the next netting run is due. Paused gross settlement ends the wait early, except during the backoff
-    /// after a failure, when it is resumed instead.
+    /// Waits until the next netting run is due, or until gross settlement is paused for netting. During the backoff
+    /// after a failure, gross settlement is resumed instead, and the wait continues.
     async fn until_netting_is_due(&self, next_run_at: Instant) {
         let mut due = None;
         loop {
@@ -107,7 +108,7 @@ impl Netter {
         }
     }
 
-    /// Chooses the sets to net. Also returns whether gross settlement was paused for this run.
+    /// Chooses the sets of settlements to net. Also returns whether gross settlement was paused for this run.
     async fn choose_sets(&self) -> (bool, Vec<Vec<NettingCandidate>>) {
         let funds_are_read = async {
             while self.state.with_book(|book| book.queues.is_gross_paused() && !self.are_funds_known(book)) {
@@ -175,8 +176,8 @@ impl Netter {
         Box::pin(self.executor.finish_attempt(attempt, result)).await;
     }
 
-    /// Returns the error that each instruction of a failed set may see. The instruction that caused the failure is
-    /// suspended, and the others return to waiting for funds.
+    /// Handles a failed netting transaction, and returns an error that is safe to show for all its instructions. The
+    /// instruction that caused the failure is put on hold, and the others return to waiting for funds.
     fn handle_set_failure(
         &self,
         set: &[NettingCandidate],
@@ -185,7 +186,8 @@ impl Netter {
         if error.is_unknown() {
             return outcome_unknown("the netting transaction has no outcome yet").into();
         }
-        // A reference that is already used is detected by the comparison with the journal.
+        // Do not suspend an instruction whose reference is already used, because reconciliation with the journal
+        // handles that case.
         let is_used = matches!(&error, EngineError::ReferenceTaken(_))
             || matches!(&error, EngineError::Rejected(it) if matches!(**it, Rejection::NoteRepeated { .. }));
         if let Some(cause) = trade.and_then(|index| set.get(index)).filter(|_| !is_used) {

@@ -1,4 +1,4 @@
-//! The netting task's wake-ups, and its back-off after failures.
+//! The shared state of the netting task: its wake-up signals, and its backoff after failures.
 
 use std::sync::MutexGuard;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,13 +13,14 @@ use super::queues::Queues;
 use crate::base::error::EngineError;
 use crate::settle::settler::NettingFailure;
 
-/// The pause after the first failed attempt. It doubles with each further failure, up to `BACKOFF_MAX`.
+/// The pause after the first failed netting attempt. It doubles with each further failure, up to `BACKOFF_MAX`.
 const BACKOFF_FIRST: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// The maximum number of trades in one netting set.
 pub(super) const TRADES_MAX: usize = Limits::V1.terms_max;
 
-/// The state that the netting task shares with the book and with netting attempts.
+/// The netting task's wake-up signals and backoff, shared with the code that updates instructions and submits netting
+/// transactions.
 #[derive(Debug, Default)]
 pub(super) struct NettingState {
     /// Notified when the queues have work for the netting task.
@@ -27,7 +28,7 @@ pub(super) struct NettingState {
     /// Notified when gross settlement is paused for netting.
     pub(super) gross_paused: Notify,
     backoff: Mutex<Option<Backoff>>,
-    /// Whether sets are being chosen.
+    /// Whether the netting task is currently choosing which settlements to net.
     pub(super) is_choosing: AtomicBool,
 }
 
@@ -36,7 +37,7 @@ pub(super) struct NettingState {
 pub(super) struct Backoff {
     pause: Duration,
     pub(super) until: Instant,
-    /// The maximum number of trades per set. Lowered after a transaction exceeds a ledger limit.
+    /// The maximum number of trades per netting set. It is lowered after a transaction exceeds a ledger limit.
     pub(super) trades_max: usize,
 }
 

@@ -1,4 +1,4 @@
-//! Offers: the open proposals by which the seller of a trade reaches a buyer at another desk.
+//! Offers, which are on-ledger proposals that a seller makes to a buyer at another desk.
 
 use ledger::{Allocation, Leg, LogTime, Origin, Party, Quantity, SettlementReference, Terms};
 
@@ -54,7 +54,7 @@ impl Offer {
     }
 }
 
-/// Whether a party has funds locked to the terms.
+/// Whether `party` has funds in escrow for the settlement in `record`.
 pub(super) fn is_locked_by(record: &SettlementRecord, party: &Party) -> bool {
     record.allocations.iter().any(|(_, locked)| locked.payer == *party)
 }

@@ -1,7 +1,7 @@
 //! Writes this desk's holds, releases, approvals, amendments and cancellations to the ledger.
 //!
-//! A round reads each pending reference's markers, merges them, and appends the next one. A change stays pending, durably, until a
-//! later read finds it. So a crash, a lost response and a race with another desk all just cause another round.
+//! A change is stored as pending until a later read finds it on the ledger. A crash, a lost response or a race with
+//! another desk therefore only causes a retry.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -24,31 +24,34 @@ use crate::model::control::{Control, ControlChain, ControlReplica};
 use crate::settle::control_log::MarkerContent;
 use crate::settle::gate::Cancellation;
 
-/// The maximum number of instructions, and separately of cancellations, that one round publishes.
+/// The maximum number of instructions whose changes are published on the ledger at once. The same limit applies
+/// separately to cancellations.
 const ROUND_ENTRIES_MAX: usize = 1_024;
-/// The maximum number of concurrent marker reads.
+/// The maximum number of concurrent reads of the holds and cancellations recorded on the ledger.
 const CONCURRENT_READS_MAX: usize = 64;
-/// How long a response waits for the next round, within a total of `SHARING_TIMEOUT`. After that, it reports the change
-/// as local only.
+/// How long a request waits without progress while its change is being published on the ledger. `PUBLISH_TIMEOUT`
+/// limits the total wait. After either timeout, the response reports that other desks cannot see the change yet.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(3);
 const SHARING_TIMEOUT: Duration = Duration::from_secs(20);
-/// The longest pause after another desk has taken a marker's number.
+/// The maximum random delay before a retry, after another desk has published a change to the same reference first.
 const CONFLICT_PAUSE_MS: u64 = 100;
 
-/// Added to a response whose change is only local.
+/// The notice that is added to a response if the change is not yet recorded on the ledger.
 pub(crate) const LOCAL_ONLY_NOTICE: &str =
     "Other desks cannot see this change until it is recorded on the ledger. This desk keeps retrying";
 
-/// A marker to append: its party, its number in the chain, and its content.
+/// A marker (an on-ledger record of a reference's holds, approval and cancellation) to publish: its party, its sequence
+/// number and its content.
 type NewMarker = (Party, u64, MarkerContent);
 
-/// Records local stops on the ledger.
+/// Records this desk's holds, releases, approvals, amendments and cancellations on the ledger, where other desks can
+/// see them.
 #[derive(Debug)]
 pub(super) struct Publisher {
     pub(super) engine: Arc<InstructionDependencies>,
     pub(super) state: Arc<BookStore>,
     pub(super) reconciler: Arc<Reconciler>,
-    /// Changes when markers are confirmed.
+    /// Notifies waiting requests whenever a change is confirmed to be on the ledger.
     pub(super) progress: watch::Sender<()>,
 }
 
@@ -56,7 +59,7 @@ impl Publisher {
     pub(super) async fn run(&self) -> ! {
         let mut key_changes = self.engine.names.watch_key_changes();
         loop {
-            // without its key, a party's changes stay pending
+            // Skip the instructions of parties whose keys the desk does not have. Their changes stay pending.
             let entries: Vec<QueuedInstruction> = self.state.with_book(|book| {
                 let pending = book.to_publish.iter().filter_map(|number| Some(&book.entries.get(number)?.entry));
                 pending
@@ -119,7 +122,7 @@ impl Publisher {
         cancellations: Vec<Cancellation>,
     ) -> Result<(), EngineError> {
         if !entries.is_empty() {
-            // from here on, the book learns of new markers by their events
+            // Start following the journal first, so that any hold or release published from now on arrives as an event.
             self.reconciler.read_events().await?;
         }
         let reads: Vec<_> = entries.iter().map(|entry| self.pending_markers(entry)).collect();
@@ -130,19 +133,22 @@ impl Publisher {
             .into_iter()
             .zip(&cancellation_markers)
             .filter(|(_, new)| new.as_ref().is_ok_and(Vec::is_empty));
-        // this also makes the revisions durable before they are sent
+        // Mark the confirmed cancellations as published. The write also makes the pending changes durable before they
+        // are sent.
         self.state.store.set_published(published.map(|(it, _)| it).collect()).await?;
         found.extend(cancellation_markers);
         if found.iter().flatten().any(Vec::is_empty) {
             self.progress.send_replace(());
         }
 
-        // a cancellation comes last, and replaces another marker of its subject
+        // Keep one new record per reference. Cancellations come last in `found`, so they replace any other change to
+        // the same reference.
         let mut by_party = BTreeMap::<Party, BTreeMap<NoteId, _>>::new();
         for (party, number, content) in found.iter().flatten().flatten() {
             by_party.entry(*party).or_default().insert(content.subject, (*number, content.clone()));
         }
-        // one party's failure must not delay another's stops
+        // Publish for all parties concurrently, so that one party's failure does not delay another party's holds and
+        // cancellations.
         let appended = futures::future::join_all(
             by_party
                 .into_iter()
@@ -181,7 +187,8 @@ impl Publisher {
         let is_recorded =
             cancellation.revision.map_or(chain.control.cancelled_by.is_some(), |own| chain.revisions.contains(&own));
         if is_recorded || is_injected(InjectedBug::StopStaysLocal) {
-            // a later request still needs its marker
+            // Remove the pending cancellation unless a later request has replaced it, because that request must still
+            // be published.
             if let Entry::Occupied(pending) = self.engine.gate.references().cancelled.entry(subject)
                 && pending.get().revision == cancellation.revision
             {

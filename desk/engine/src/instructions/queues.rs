@@ -1,11 +1,11 @@
-//! Decides which of the settlements that wait only for funds is tried next.
+//! The funding queues, which decide the order in which settlements that are waiting for funds are attempted.
 //!
 //! Each account has a queue, ordered by priority and then by age. The first unfunded settlement in the queue is the
 //! *reservation holder*. Later settlements may overtake it with the funds that the account had when the holder started
 //! waiting, but funds that arrive afterwards are reserved. Small settlements therefore cannot starve a large one.
 //!
-//! A trade whose first leg is funded keeps exactly that amount *earmarked* while it waits for its second leg. Earmarks bind only later
-//! ranks, so they cannot deadlock.
+//! A trade whose first leg is funded keeps exactly that amount *earmarked* while it waits for its second leg. An
+//! earmark restricts only settlements later in the queue, so earmarks cannot deadlock.
 //!
 //! A settlement stays only in the queues where it has not been examined yet, or has insufficient funds. The cost of
 //! planning therefore depends only on the settlements that can make progress.
@@ -23,23 +23,23 @@ use super::funds::{Account, Amounts, FundingNeed, Funds};
 
 use netting::NettingSeeds;
 
-/// The maximum number of settlements, smallest first, that may overtake a reservation holder in one plan. More follow
-/// when those have finished.
+/// The maximum number of settlements that may overtake an unfunded settlement at the front of a queue in one scheduling
+/// step. The smallest settlements go first, and more follow once they have finished.
 const OVERTAKING_MAX: usize = 1_024;
 
-/// The maximum number of earmarks per account, because every funds check sums them. The earliest ranks keep their
-/// earmarks.
+/// The maximum number of earmarks (amounts set aside for partly funded trades) per account, because every funds check
+/// sums them. The trades earliest in the queue keep their earmarks.
 const EARMARKS_MAX: usize = 256;
 
-/// A settlement's position in the queues: its priority, then the number of its older instruction. The smallest rank
-/// goes first.
+/// A settlement's sort key in the funding queues: `(priority, instruction number)`. A matched trade uses the number of
+/// its older instruction. The smallest key is served first.
 pub(super) type Rank = (u8, u64);
 pub(super) const LAST_RANK: Rank = (u8::MAX, u64::MAX);
 
 #[derive(Debug)]
 struct WaitingSettlement {
     needs: Vec<FundingNeed>,
-    /// The value of [`Funds::tick`] when the settlement was enqueued.
+    /// The number of balance reads that had started when the settlement was enqueued. See [`Funds::tick`].
     enqueued_tick: u64,
 }
 
@@ -47,7 +47,7 @@ struct WaitingSettlement {
 struct AccountQueue {
     by_rank: BTreeSet<Rank>,
     by_quantity: BTreeSet<(i128, Rank)>,
-    /// The reservation holder, and the amount that later settlements may still use.
+    /// The settlement for which incoming funds are reserved, and the amount that later settlements may still use.
     reservation: Option<(Rank, i128)>,
 }
 
@@ -67,16 +67,18 @@ pub(super) struct Queues {
     seeds: NettingSeeds,
 }
 
-/// Explains why an account cannot cover a settlement's need.
+/// Explains why an account cannot cover the amount that a settlement requires.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Shortfall {
     pub(super) need: FundingNeed,
     pub(super) free: i128,
-    /// The earlier settlement that has reserved the funds, if they would otherwise suffice.
+    /// The earlier settlement that has reserved the account's funds. Set only if the balance would be sufficient
+    /// without that reservation.
     pub(super) reserved_by: Option<Rank>,
 }
 
-/// The result of planning.
+/// The result of one scheduling step: the settlements to attempt now, and the settlements found to have insufficient
+/// funds.
 #[derive(Debug, Default)]
 pub(super) struct QueuePlan {
     /// The settlements to attempt. They have left the queues, and their funds are reserved.
@@ -148,7 +150,7 @@ impl Queues {
         !self.without_needs.is_empty() || if self.is_gross_paused() { self.seeds.has_changes() } else { has_changes }
     }
 
-    /// Dequeues at most `capacity` settlements that can be paid, in rank order.
+    /// Dequeues at most `capacity` settlements that have sufficient funds, in order of priority and then age.
     pub(super) fn plan(&mut self, capacity: usize) -> QueuePlan {
         let mut plan = QueuePlan::default();
         for rank in self.without_needs.iter().take(capacity).copied().collect::<Vec<_>>() {
@@ -157,7 +159,8 @@ impl Queues {
         if !self.seeds.begin_plan() {
             return plan;
         }
-        // The flag in each entry says whether the settlement is overtaking the reservation holder.
+        // Start with the first settlement in each changed queue. The flag in each tuple is true if the settlement is
+        // overtaking an unfunded settlement.
         let first = |account: &Account| Some((*self.queue(account)?.by_rank.first()?, *account, false));
         let mut next: BTreeSet<(Rank, Account, bool)> = self.changed_accounts.iter().filter_map(first).collect();
         self.changed_accounts.clear();
@@ -208,7 +211,7 @@ impl Queues {
         self.queues.get_mut(party)?.get_mut(asset)
     }
 
-    /// Returns the funds in an account that a settlement of this rank may use.
+    /// Returns the funds in `account` that the settlement at queue position `rank` may use.
     pub(super) fn usable_funds(&self, account: &Account, rank: Rank) -> i128 {
         let free = self.unearmarked_funds(account, rank);
         let is_ahead = |queue: &&AccountQueue| queue.by_rank.first().is_some_and(|first| *first < rank);
@@ -218,7 +221,8 @@ impl Queues {
         }
     }
 
-    /// What is free in an account, less the earmarks of earlier ranks.
+    /// Returns an account's free balance, minus the amounts earmarked for settlements that are ahead of `rank` in the
+    /// queue.
     fn unearmarked_funds(&self, account: &Account, rank: Rank) -> i128 {
         let earlier = self.earmarks.get(account).into_iter().flat_map(|earmarks| earmarks.range(..rank));
         (self.funds.free(account).unwrap_or_default() - earlier.map(|(_, quantity)| quantity).sum::<i128>()).max(0)
@@ -228,7 +232,8 @@ impl Queues {
         self.earmarks.get(account)?.keys().next().copied()
     }
 
-    /// Earmarks the funds for which a settlement has waited at the front of a queue.
+    /// Sets aside the funds for one leg of a partly funded settlement, if the settlement has waited for them at the
+    /// front of the account's queue.
     fn earmark(&mut self, rank: Rank, need: &FundingNeed) {
         let is_first = self.queue(&need.account).is_some_and(|queue| queue.by_rank.first() == Some(&rank));
         if is_first && self.is_unfunded(rank) && !is_injected(InjectedBug::FundedLegNotReserved) {
@@ -278,8 +283,8 @@ impl Queues {
         queue
     }
 
-    /// Puts a settlement in an account's queue. The first in the queue becomes the reservation holder once its funds
-    /// have been read. Funds that were already reserved stay reserved.
+    /// Puts a settlement in an account's queue. The first settlement in the queue reserves incoming funds once the
+    /// account's balance has been read. Funds that were already reserved stay reserved.
     fn wait_in_queue(&mut self, rank: Rank, need: &FundingNeed) {
         let is_read =
             self.waiting.get(&rank).is_some_and(|it| self.funds.was_read_after(&need.account.0, it.enqueued_tick));

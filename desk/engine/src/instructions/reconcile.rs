@@ -1,4 +1,4 @@
-//! Reconciles the book of queued instructions with the journal and the ledger.
+//! Reconciles the open queued instructions with the journal and the ledger.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,25 +29,28 @@ const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of events per read from the journal.
 const PAGE_EVENTS: usize = 1_024;
 
-/// How often a file checks whether its instructions have stopped making progress.
+/// The polling interval while waiting for a trade file's instructions to settle or stop making progress.
 const QUIESCENCE_POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-/// Brings the book up to date with the journal and the ledger.
+/// Brings the open instructions up to date with the journal and the ledger.
 #[derive(Debug)]
 pub(super) struct Reconciler {
     pub(super) engine: Arc<InstructionDependencies>,
     pub(super) state: Arc<BookStore>,
     pub(super) restore_kind: Option<RestoreKind>,
-    /// The position after which the journal's events are new to the book; `None` while it does not follow them.
+    /// The journal position of the last event applied to the open instructions. The outer `None` means that events are
+    /// not being read, and the inner `None` that the journal was empty.
     pub(super) event_cursor: tokio::sync::Mutex<Option<Option<u64>>>,
-    /// The journal's count of proposal imports when the book last reread the open offers.
+    /// The journal's count of proposal imports when the open offers were last read. A higher count means that the
+    /// offers must be read again.
     pub(super) seen_adoption_count: AtomicU64,
-    /// The level of each token, which format 1 did not store with its holds.
+    /// The privilege level of each access token, by name. It is needed to migrate holds from storage format 1, which
+    /// did not store the level.
     pub(super) token_levels: OnceLock<BTreeMap<String, HoldLevel>>,
 }
 
 impl Reconciler {
-    /// Applies the journal's new events to the book.
+    /// Applies the journal's new events to the open instructions.
     pub(super) async fn read_events(&self) -> Result<(), Problem> {
         let mut read = self.event_cursor.lock().await;
         let mut after = match *read {
@@ -57,7 +60,8 @@ impl Reconciler {
         loop {
             *read = Some(after);
             let page = self.engine.journal.events_in(after.map_or(0, |last| last + 1)..u64::MAX, PAGE_EVENTS).await?;
-            // Read the markers first, so that a settlement after a release is not mistaken for an exception.
+            // Apply on-ledger holds and releases first, so that a settlement after a release is not reported as
+            // violating the hold.
             Box::pin(self.read_markers(&page)).await?;
             self.state
                 .with_book(|book| page.iter().filter(|it| !is_marker(&it.legs)).for_each(|record| book.apply(record)));
@@ -79,12 +83,13 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Whether the instruction waits for a party's keys. Its markers are read when they arrive.
+    /// Whether the instruction is waiting for a signer's keys. Its on-ledger holds and approvals are read once the keys
+    /// are available.
     fn is_blocked(&self, entry: &QueuedInstruction) -> bool {
         self.engine.controls.names().is_any_blocked(&entry.details.signers())
     }
 
-    /// The markers of each of an instruction's references.
+    /// Reads the on-ledger history of holds, approvals and cancellations for each of an instruction's references.
     pub(super) async fn control_chains(&self, entry: &QueuedInstruction) -> Result<Vec<ControlChain>, Problem> {
         let mut chains = Vec::new();
         for (party, subject) in entry.details.signers().into_iter().zip(entry.reference_ids()) {
@@ -93,7 +98,8 @@ impl Reconciler {
         Ok(chains)
     }
 
-    /// Reads the markers of these instructions, and merges them into the book.
+    /// Reads the holds, approvals and cancellations recorded on the ledger for these instructions, and merges them into
+    /// the in-memory state.
     pub(super) async fn read_controls(&self, entries: &[QueuedInstruction]) -> Result<(), Problem> {
         for entry in entries {
             let chains = self.control_chains(entry).await?;
@@ -104,8 +110,8 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Blocks immediate instructions from using these references, after waiting until the journal has the outcome of
-    /// any that are in flight.
+    /// Blocks immediate instructions from using these references until the returned guard is dropped. First waits until
+    /// the journal contains the outcome of any such instruction in flight.
     pub(super) async fn claim(&self, references: Vec<(Party, SettlementReference)>) -> Result<ReferenceGuard, Problem> {
         let reference_ids: Vec<NoteId> = references.iter().map(|(party, it)| NoteId::of_reference(party, it)).collect();
         let claim = async {
@@ -123,13 +129,14 @@ impl Reconciler {
         timeout(CLAIM_TIMEOUT, claim).await.ok().flatten().ok_or_else(|| outcome_unknown(reason))
     }
 
-    /// Rereads offers and markers after a journal gap or a key change. Changes during a gap, or while a party was
-    /// blocked, do not arrive as new events.
+    /// Rereads offers, holds and cancellations after the journal has skipped history or a party's keys have changed.
+    /// Changes made in skipped history, or while the keys were missing, do not arrive as new events.
     pub(super) async fn read_after_gap(&self, have_keys_changed: bool) -> Result<(), Problem> {
         let adoptions = self.engine.journal.adoption_count();
         self.read_offers().await?;
         let offered: Vec<QueuedInstruction> = self.state.with_book(|book| {
-            // the gap may hide markers
+            // Recheck every instruction against the ledger, because the skipped history may contain holds or
+            // cancellations.
             book.to_publish.extend(book.entries.keys());
             book.must_wake_publisher = true;
             book.entries
@@ -141,7 +148,7 @@ impl Reconciler {
         });
         for entry in offered.chunks(1) {
             match self.reconcile_entries(entry).await {
-                // one lost outcome must not stop all other instructions
+                // Skip an instruction whose outcome was pruned, so that it does not block all other instructions.
                 Err(error) if error.kind == ProblemKind::OutcomeUnknown => {}
                 compared => _ = compared?,
             }
@@ -157,7 +164,7 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Applies the journal's records of these instructions to the book. Returns whether any of their references is
+    /// Updates these instructions from their records in the journal. Returns whether any of their references is already
     /// used.
     pub(super) async fn reconcile_entries(&self, entries: &[QueuedInstruction]) -> Result<bool, Problem> {
         let mut found = Vec::new();
@@ -198,7 +205,8 @@ impl Reconciler {
         let mut is_outcome_pruned = false;
         for sent in stored.iter().filter(has_reference) {
             let mut outcome = self.engine.client.submit(sent).await;
-            // after error 126, a copy with newer signatures may still commit
+            // Also resolve the outcome after `SignatureInvalid` (error 126), because a copy of the transaction with
+            // newer signatures may still commit.
             if matches!(outcome, Outcome::Unknown { .. }) || outcome.is_unauthorised() {
                 outcome = self.engine.client.resolve(&sent.unresolved()).await;
             }
@@ -220,14 +228,16 @@ impl Reconciler {
         (party, reference): &(Party, SettlementReference),
     ) -> Result<Option<SettlementRecord>, Problem> {
         let record = match self.engine.journal.find_by_reference(*party, reference).await {
-            // The instruction already reported the pruned outcome, and an operator has ended it.
+            // Ignore a pruned outcome, because the instruction has already reported it and an operator has closed the
+            // instruction.
             Err(error) if error.kind == ProblemKind::OutcomeUnknown => None,
             record => record?,
         };
         Ok(record.filter(|record| matches!(record.status(), SettlementStatus::Open | SettlementStatus::Settled)))
     }
 
-    /// Waits until none of these instructions is settling or about to get its funds, or until none has settled for some seconds.
+    /// Waits until none of these instructions is settling or about to be funded. Gives up if no instruction completes
+    /// for `SETTLING_TIMEOUT`.
     pub(super) async fn until_quiescent(&self, mut numbers: Vec<u64>) {
         let mut deadline = Instant::now() + SETTLING_TIMEOUT;
         while !numbers.is_empty() && Instant::now() < deadline {
@@ -257,7 +267,8 @@ impl Reconciler {
         let mut offered =
             if entry.makes_offers() { self.engine.journal.find_by_terms(entry.terms().id()).await? } else { None };
         let mut used = self.engine.lookup.find_all_recorded(&entry.references()).await?.into_iter().flatten().next();
-        // The offer may have different terms, if it was made by another desk or after a backup.
+        // Prefer an open offer found by reference. Its terms may differ if it was made by another desk, or after this
+        // desk's backup was taken.
         offered = used
             .take_if(|record| entry.is_offered_by(record))
             .filter(|record| is_locked_by(record, &entry.party()))
@@ -268,14 +279,15 @@ impl Reconciler {
         Ok((used, offered))
     }
 
-    /// Whether an offer for the instruction may have settled during a journal gap. Such a settlement uses none of the
-    /// instruction's references on the ledger.
+    /// Whether the buyer may have accepted the instruction's offer in history that the journal is missing. Looking up
+    /// the instruction's own reference would not reveal that settlement, because an offer uses a derived reference.
     pub(super) fn may_have_missed_acceptance(&self, entry: &QueuedInstruction) -> bool {
         entry.makes_offers() && self.engine.lookup.has_gaps(&entry.party())
     }
 
-    /// Finds a settled offer by looking up each offer reference in sequence. A private ledger does not report pruned
-    /// terms, but retains each reference with its final event.
+    /// Finds the instruction's settled offer, if any, by looking up its numbered offer references in order. A lookup by
+    /// terms is not enough: a private ledger does not report pruned terms, but does retain each reference with its
+    /// final event.
     async fn accepted_offer(&self, entry: &QueuedInstruction) -> Result<Option<SettlementRecord>, Problem> {
         let mut offer = entry.base_offer_reference();
         loop {
@@ -286,7 +298,7 @@ impl Reconciler {
         }
     }
 
-    /// Applies the open offers to the book. Returns the position after which events are new to the book.
+    /// Loads the journal's open offers for matching. Returns the journal position after which to read new events.
     async fn read_offers(&self) -> Result<Option<u64>, Problem> {
         let position = self.engine.journal.last_position().await?;
         let open = self.engine.journal.open_proposals().await?;

@@ -21,7 +21,8 @@ use crate::settle::swap::swap_signers;
 
 /// The number of days after its settlement date for which an instruction is retried by default.
 const DEFAULT_RETRY_DAYS: u32 = 30;
-/// How many days ahead a date may be. A later date is assumed to be a typing error.
+/// The maximum number of days by which an instruction's dates may be in the future. A later date is assumed to be a
+/// typing error.
 const DAYS_AHEAD_MAX: u32 = 3_660;
 pub(super) const DEFAULT_PRIORITY: u8 = 5;
 
@@ -215,7 +216,8 @@ impl RequestParser {
         }
     }
 
-    /// Computes the fields that depend on an entry's new details, and checks the dates and the caller's permissions.
+    /// Computes an instruction's derived fields, such as its last day and approval requirement, and checks its dates
+    /// and the caller's permissions.
     pub(super) fn complete_entry(
         &self,
         caller: &dyn Caller,

@@ -1,4 +1,5 @@
-//! The scheduler task, which reads events and balances into the book and starts the attempts that are due.
+//! The scheduler task, which reads new events and balances, and starts settlement attempts for the instructions that
+//! are ready.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,16 +19,17 @@ use super::state::{BookStore, RETRY_PAUSE};
 
 /// How often events are read while the ledger is producing batches.
 const BUSY_PAUSE: Duration = Duration::from_millis(25);
-/// How often dates are checked, and all balances are reread if the ledger has advanced. The reread is needed because a
-/// transfer without a reference produces no event.
+/// How often the scheduler checks settlement dates and, if the ledger has advanced, rereads all balances. The reread is
+/// needed because a transfer without a reference produces no event.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
-/// The minimum interval between sweeps, per tracked party.
+/// The minimum interval between rereads of all balances, per tracked party. The interval therefore grows with the
+/// number of parties.
 const SWEEP_INTERVAL_PER_PARTY: Duration = Duration::from_millis(20);
-/// How long events are still read after the last instruction has ended, because restarting requires rereading all open
-/// proposals.
+/// How long the scheduler keeps reading events after the last open instruction has completed. It does not stop at once,
+/// because restarting requires rereading all open proposals.
 const IDLE_LINGER: Duration = Duration::from_secs(60);
 
-/// Starts the attempts that are due.
+/// Starts settlement attempts for the queued instructions that are ready to settle.
 #[derive(Debug)]
 pub(super) struct Scheduler {
     pub(super) engine: Arc<InstructionDependencies>,
@@ -52,12 +54,12 @@ impl Scheduler {
         }
     }
 
-    /// Advances an idle ledger's time when an open instruction's date seems to have come.
+    /// Advances the log time of an idle ledger when, by the desk's clock, an open instruction falls due or expires.
     pub(super) async fn watch_dates(&self) -> ! {
         loop {
             sleep(SWEEP_INTERVAL).await;
             let Some(date) = self.state.with_book(|book| book.next_date()) else { continue };
-            // a failure is retried in the next round
+            // Ignore errors, because the next loop iteration retries.
             drop(self.engine.calendar.calibrate().await);
             drop(self.engine.calendar.advance_to(self.engine.calendar.zone().start_of(date)).await);
             self.state.with_book(|_book| {});
@@ -116,7 +118,7 @@ impl Scheduler {
     async fn read_funds(self: Arc<Self>, party: Party) {
         let started_at = Instant::now();
         let read = self.engine.holdings.balances(&party).await.ok().map(|held| {
-            // A balance that overflows `i128` covers any instruction.
+            // Saturate a balance that overflows `i128`, because it covers any instruction anyway.
             let free = |free: client::Total| free.to_string().parse().unwrap_or(i128::MAX).max(0);
             held.into_iter().map(|(asset, held)| (asset, free(held.free))).collect::<Amounts>()
         });

@@ -60,7 +60,7 @@ pub struct QueuedSearch {
     #[serde(skip)]
     #[param(ignore)]
     pub file: Option<u64>,
-    /// Only instructions that are open or ended today.
+    /// Whether to match only instructions that are still open, or that reached a final state today.
     #[serde(skip)]
     #[param(ignore)]
     pub is_of_today: bool,
@@ -85,7 +85,7 @@ pub struct DaySums {
     pub date: String,
     /// The desk's time zone.
     pub time_zone: String,
-    /// One entry per state.
+    /// The totals for each instruction state.
     pub states: Vec<StateSum>,
     /// The subset of the settled instructions that settled by netting.
     pub netted: StateSum,
@@ -208,8 +208,8 @@ impl Queries {
         Ok(self.views(visibility, vec![number]).await?.pop().expect("each number has a view"))
     }
 
-    /// Builds the views that acknowledge a request. Each stop in them either applies at all desks, or is marked as
-    /// local only.
+    /// Builds the instruction views for the response to a request. Waits until their holds, amendments and
+    /// cancellations apply at all desks, and marks a view as `local_only` if the wait times out.
     pub(super) async fn acknowledge(
         &self,
         visibility: &Visibility,
@@ -223,7 +223,8 @@ impl Queries {
         let is_published = Box::pin(self.publisher.until_published(&bound_references)).await;
         let views = self.views(visibility, numbers).await?;
         if !is_published {
-            // Some stops may have been published just before the timeout.
+            // Wait for other desks to catch up even after a timeout, because some of the changes may have been
+            // published just before it.
             self.engine.controls.until_leases_expire().await;
         }
         Ok(views)

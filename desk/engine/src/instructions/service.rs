@@ -1,4 +1,4 @@
-//! The entry points to queued instructions and their settings.
+//! The public interface for queued instructions and their settings.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -54,7 +54,7 @@ impl InstructionService {
         &self.engine.calendar
     }
 
-    /// The time of day, corrected if the local clock is known to differ from the ledger's.
+    /// Returns the current time, corrected if the local clock is known to differ from the ledger's.
     pub fn now(&self) -> LogTime {
         self.engine.calendar.timestamp()
     }
@@ -79,11 +79,12 @@ impl InstructionService {
         self.engine.gate.rules().to_settings(visibility, &self.engine.names, &self.engine.assets).await
     }
 
-    /// Updates the settings that `change` names, and returns all settings. A dry run only returns what they would be.
-    /// Approval thresholds and tolerances apply to instructions that are queued or amended afterwards.
+    /// Updates the settings that are present in `change`, and returns all settings. A dry run returns the result
+    /// without storing it. Approval thresholds and tolerances apply to instructions that are queued or amended
+    /// afterwards.
     ///
     /// # Errors
-    /// If a setting is invalid, or cannot be stored.
+    /// Fails if a setting is invalid, or cannot be stored.
     pub async fn change_settings(&self, change: &DaySettings, is_dry_run: bool) -> Result<DaySettings, Problem> {
         let _guard = self.intake.last_number.lock().await;
         let rules = self.engine.gate.rules().with_changes(change, &self.engine.names, &self.engine.assets).await?;
@@ -141,8 +142,8 @@ impl InstructionService {
     /// Changes a queued instruction, and returns its new state. Repeating a change is not an error.
     ///
     /// # Errors
-    /// Fails if the instruction has ended, even during the call, or the caller is not permitted. Also fails if the
-    /// outcome of an attempt in flight is not known in time.
+    /// Fails if the instruction reaches a final state before the change applies, or the caller is not authorised. Also
+    /// fails if the outcome of an in-flight settlement attempt is not known in time.
     pub async fn change(
         &self,
         caller: &Arc<dyn Caller>,
@@ -194,7 +195,7 @@ impl InstructionService {
         self.queries.list(visibility, search).await
     }
 
-    /// The sums of the open instructions, and of those that have ended today.
+    /// Returns the totals of the instructions that are open, or that reached a final state today.
     pub async fn sums(&self, visibility: &Visibility) -> Result<DaySums, Problem> {
         self.queries.sums(visibility).await
     }
@@ -213,7 +214,8 @@ impl InstructionService {
     /// `digest` is given, the instructions must match it.
     ///
     /// # Errors
-    /// Fails if the caller wrote one of the instructions or may not submit it, or if the instructions have changed.
+    /// Fails if the caller submitted or amended one of the instructions, or is not permitted to submit it, or if the
+    /// instructions have changed.
     pub async fn approve_file(&self, caller: &dyn Caller, file: u64, digest: Option<&str>) -> Result<usize, Problem> {
         self.files.approve_file(caller, file, digest).await
     }
@@ -229,15 +231,16 @@ impl InstructionService {
         self.files.record_file_seen(caller, file, &approval.digest);
     }
 
-    /// Immediately checks for instructions that settled despite a stop. The check otherwise runs in the background.
+    /// Immediately checks for instructions that settled despite a hold, cancellation, amendment or missing approval.
+    /// The check otherwise runs in the background.
     pub async fn find_exceptions(&self) -> Result<(), Problem> {
         drop(self.engine.follower.staleness_warning().await);
         self.reconciler.read_events().await?;
         self.auditor.sweep().await
     }
 
-    /// Sets each token's hold level, for migrating holds stored in format 1. Call this before the engine runs. A hold
-    /// by an unknown token becomes an administrator's hold.
+    /// Sets each access token's privilege level, which is needed to migrate holds from storage format 1. Call this
+    /// before the engine runs. A hold placed by an unknown token becomes an administrator's hold.
     pub fn set_token_levels(&self, levels: BTreeMap<String, HoldLevel>) {
         drop(self.reconciler.token_levels.set(levels));
     }
@@ -250,7 +253,8 @@ impl InstructionService {
         self.reconciler.until_quiescent(numbers).await;
     }
 
-    /// Loads the open instructions, once the outbox is finished and the journal is current. Waits for nodes that are down.
+    /// Loads the open instructions, retrying while the ledger is unreachable. Call this after the outbox's transactions
+    /// are resolved and the journal has caught up.
     pub(crate) async fn start(&self) -> Result<(), DeskFault> {
         while let Err(problem) = self.reconciler.load().await {
             if problem.kind == proto::ProblemKind::StorageFailed {

@@ -32,7 +32,8 @@ impl SettingsCopy {
         self.disk.write_text(&self.path, &format!("{} {}\n", hex::encode(settings), blake3::hash(settings)))
     }
 
-    /// Returns the newer of the copy and the database's settings. Repairs the copy if necessary.
+    /// Compares the settings in the copy file with those from the database (`stored`), and returns the newer version.
+    /// Repairs the copy file if necessary.
     pub(super) fn reconcile(&self, stored: Option<DayRules>) -> Result<Option<DayRules>, DeskFault> {
         match (self.read(), stored) {
             (Ok(Some(copy)), stored)

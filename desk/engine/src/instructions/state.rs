@@ -21,7 +21,7 @@ pub(super) const SETTLING_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after a node or the journal has failed.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Owns the book and its store. Every access goes through one lock.
+/// Owns the in-memory open instructions and the database that stores them. One lock guards every access.
 #[derive(Debug)]
 pub(super) struct BookStore {
     pub(super) calendar: Arc<Calendar>,
@@ -34,7 +34,7 @@ pub(super) struct BookStore {
 }
 
 impl BookStore {
-    /// Runs `work` on the locked book, and passes the changed entries to the store.
+    /// Locks the open instructions, runs `work` on them, and schedules a write of the instructions that changed.
     pub(super) fn with_book<T>(&self, work: impl FnOnce(&mut Book) -> T) -> T {
         let (mut book, now) = (self.book.lock(), self.calendar.timestamp());
         let today = self.calendar.today();
@@ -62,7 +62,7 @@ impl BookStore {
         }
     }
 
-    /// Waits until an instruction has ended, or meets a condition.
+    /// Waits until an instruction reaches a final state or satisfies `is_met`.
     pub(super) async fn wait_until(&self, number: u64, is_met: impl Fn(&OpenEntry) -> bool) {
         let watch =
             |book: &mut Book| book.entries.get(&number).filter(|it| !is_met(it)).is_some().then(|| book.watch(number));

@@ -16,14 +16,16 @@ pub(super) struct HistoryStep {
     pub(super) event: HistoryEvent,
 }
 
-/// What happened in a step. Every event that the engine acts on has a variant of its own.
+/// An event in an instruction's history. Each event that affects the engine's behaviour has its own variant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum HistoryEvent {
-    /// The instruction was chosen for netting. After a crash, this step shows that its settlement was netted.
+    /// The instruction was chosen for netting. After a crash, the desk uses this history entry to tell that the
+    /// instruction settled by netting.
     ChosenForNetting,
-    /// The amended fields as JSON, by which a replayed file is recognised.
+    /// The instruction was amended. The value is the amended fields as JSON, which is used to recognise a resubmitted
+    /// trade file.
     Amended(String),
-    /// Text that is only displayed.
+    /// A free-text event that is only displayed, and never interpreted by the engine.
     Remark(String),
 }
 

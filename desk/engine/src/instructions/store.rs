@@ -30,7 +30,8 @@ const SCHEMA: Schema = Schema {
     migrations: &[SCHEMA_V1, SCHEMA_V2],
     describe_error: |fault| format!("{fault}. If it is corrupt, restore it from a backup"),
 };
-/// Makes the next start put all open instructions on hold.
+/// The SQL statement that marks the database as a backup, so that a desk that starts from it puts all open instructions
+/// on hold.
 pub(crate) const MARK_AS_BACKUP: &str = "UPDATE day SET doubt = max(doubt, 1)";
 
 const SCHEMA_V1: &str = "
@@ -45,7 +46,8 @@ const SCHEMA_V1: &str = "
     INSERT INTO day VALUES (1, NULL, 0);
 ";
 
-/// In format 2, an entry ends with its controls. Open entries of format 1 get them when they are loaded.
+/// The migration to storage format 2, in which each stored instruction is followed by its holds, approval and
+/// cancellation. Open instructions in format 1 are converted when they are loaded.
 const SCHEMA_V2: &str = "
     ALTER TABLE instructions ADD COLUMN is_exception INTEGER NOT NULL DEFAULT 0;
     CREATE INDEX exceptions ON instructions (is_exception) WHERE is_exception = 1;
@@ -76,7 +78,7 @@ pub(super) struct StoredInstructions {
     pub(super) last_number: u64,
 }
 
-/// Which instructions a scan reads.
+/// Selects the instructions that a scan of the store returns.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum StoreScan {
     All,
@@ -107,7 +109,7 @@ impl InstructionStore {
             Database::open(&**disk, &path, &SCHEMA, |connection, format| {
                 if format > 0 && is_journal_new {
                     connection.execute_batch("UPDATE day SET doubt = 2")?;
-                    // the ledger may have lost their markers
+                    // Mark all cancellations for publishing again, because a restored ledger may have lost them.
                     connection.execute(
                         "UPDATE cancellations SET is_pending = ?",
                         [!is_injected(InjectedBug::StopsNotRepublished)],
@@ -166,7 +168,7 @@ impl InstructionStore {
         self.run(|_connection| Ok(())).await
     }
 
-    /// Returns when a write has failed.
+    /// Waits until a write to the store fails, and returns the error.
     pub(super) async fn until_failed(&self) -> DeskFault {
         let failure = self.failure.subscribe().wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
         let reason = failure.unwrap_or_default();
@@ -229,7 +231,7 @@ impl InstructionStore {
         self.run(move |it| it.prepare_cached(query)?.query_row([sql_integer(number)], entry_from_row).optional()).await
     }
 
-    /// The number of the instruction that has each of these references.
+    /// Returns the serial number of the instruction that uses each of these references, if any.
     pub(super) async fn instruction_numbers(
         &self,
         references: Vec<(Party, SettlementReference)>,
@@ -267,7 +269,7 @@ impl InstructionStore {
         .await
     }
 
-    /// At most `limit` entries with smaller numbers than `before`, newest first.
+    /// Returns at most `limit` instructions whose numbers are below `before`, newest first.
     pub(super) async fn scan(
         &self,
         scan: StoreScan,
@@ -286,7 +288,7 @@ impl InstructionStore {
             .await
     }
 
-    /// Adds up the entries that have ended since a time.
+    /// Folds `add` over the instructions that reached a final state at or after `since`, starting from `sum`.
     pub(super) async fn fold_ended<T: Send + 'static>(
         &self,
         since: LogTime,

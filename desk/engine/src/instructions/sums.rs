@@ -54,7 +54,7 @@ impl TotalsContribution {
     }
 }
 
-/// Instruction totals, keyed by the parties that may see them, the state, and whether they were netted.
+/// The day's instruction totals, keyed by `(parties that may see the instructions, state, whether netted)`.
 #[derive(Debug, Default)]
 pub(super) struct InstructionTotals(BTreeMap<(Vec<Party>, QueuedState, bool), InstructionTotal>);
 

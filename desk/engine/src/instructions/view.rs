@@ -1,4 +1,4 @@
-//! Queued instructions as callers see them, with names, decimals and the reasons for their states.
+//! Formats queued instructions for API responses, with party names, decimal amounts and the reason for each state.
 
 use std::sync::Arc;
 
@@ -74,10 +74,11 @@ pub struct QueuedView {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     pub local_only: bool,
-    /// Present if the reference settled despite a hold, cancellation, amendment or missing approval.
+    /// A description of the violation, if the reference settled despite a hold, cancellation, amendment or missing
+    /// approval.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub exception: Option<String>,
-    /// Starts at 1 and increases by 1 with each amendment.
+    /// The instruction's version, which starts at 1 and increases by 1 with each amendment.
     pub version: u32,
     /// The audit trail, oldest first.
     pub history: Vec<QueuedStep>,
@@ -86,7 +87,8 @@ pub struct QueuedView {
     pub file: Option<u64>,
     #[serde(skip)]
     pub(super) number: u64,
-    /// The references to which the instruction's stop or amendment applies at other desks.
+    /// The ids of this instruction's references that have a hold, cancellation, amendment or approval requirement which
+    /// other desks must honour.
     #[serde(skip)]
     pub(super) bound: Vec<NoteId>,
 }
@@ -103,11 +105,12 @@ pub struct NearMatch {
 /// A field in which two sides of a trade differ.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub struct FieldDifference {
-    /// `direction`, `security`, `quantity`, `cash`, `settlement_date` or `common_reference`.
+    /// The name of the field: `direction`, `security`, `quantity`, `cash`, `settlement_date` or `common_reference`.
     pub field: &'static str,
     /// The value in this instruction.
     pub ours: String,
-    /// The value in the counterparty's instruction. For `common_reference`, this is always `another one`.
+    /// The value in the counterparty's instruction. For `common_reference`, this is always the placeholder text
+    /// `another one`, because only a hash of the reference is known.
     pub theirs: String,
 }
 
@@ -131,7 +134,7 @@ pub struct QueuedSettlement {
 pub struct QueuedStep {
     /// The time, in RFC 3339 format.
     pub time: String,
-    /// The name of a token, or `the desk`.
+    /// The actor that made the change: the name of a token, or `the desk`.
     pub by: String,
     /// The action, such as `kept it` (queued the instruction) or `put it on hold`.
     pub what: String,
@@ -141,7 +144,7 @@ pub struct QueuedStep {
 #[derive(Debug, Clone, Serialize, ToSchema)]
 #[schema(as = KeptPreview)]
 pub struct QueuedPreview {
-    /// Always true.
+    /// Marks the response as a preview. The value is always true.
     pub dry_run: bool,
     /// The instruction's reference.
     pub reference: String,
@@ -149,13 +152,13 @@ pub struct QueuedPreview {
     pub understood: String,
     /// When the instruction would settle.
     pub when: String,
-    /// Whether the instruction would need approval from another token.
+    /// Whether the instruction would need approval from a different access token.
     pub needs_approval: bool,
     /// Whether the request is a duplicate, so that nothing would change.
     pub repeats: bool,
 }
 
-/// A copy of an instruction's state in the book at one point in time.
+/// A point-in-time copy of an instruction's state, from which its API view is built.
 #[derive(Debug)]
 pub(super) struct InstructionSnapshot {
     pub(super) entry: QueuedInstruction,
@@ -165,8 +168,8 @@ pub(super) struct InstructionSnapshot {
     blocked_party: Option<Party>,
     /// The settlement date of the instruction, or else of its matched side.
     partner_date: Option<SettlementDate>,
-    /// The instruction's shortfalls, each with the reference of the payer's earlier instruction that has reserved the
-    /// funds, if any.
+    /// The accounts that have insufficient funds for the instruction. If an earlier instruction has reserved an
+    /// account's funds, its reference is included.
     shortfalls: Vec<(Shortfall, Option<String>)>,
     near_matches: Vec<(String, Side, Vec<SideField>)>,
 }
@@ -211,7 +214,7 @@ impl InstructionSnapshot {
     }
 }
 
-/// Turns instructions into views.
+/// Converts queued instructions into the views and previews that the API returns.
 #[derive(Debug)]
 pub(super) struct Renderer {
     pub(super) engine: Arc<InstructionDependencies>,
@@ -395,7 +398,7 @@ impl Renderer {
         })
     }
 
-    /// Describes any other settlement that has used the references of an instruction that ended without settling.
+    /// For a cancelled or expired instruction, describes any other settlement that has used its references.
     async fn describe_other_use(&self, visibility: &Visibility, entry: &QueuedInstruction) -> Result<String, Problem> {
         if let Some(exception) = &entry.controls.exception {
             return Ok(format!(". Exception: {exception}. Reconcile it with the counterparty"));
@@ -456,7 +459,7 @@ impl Renderer {
         Ok(near_matches)
     }
 
-    /// Returns the name and display value of one field of a side.
+    /// Returns the name and display value of one field of a buyer's or seller's side of a trade.
     async fn field_name_and_value(&self, side: &Side, field: SideField) -> Result<(&'static str, String), Problem> {
         Ok(match field {
             SideField::Direction => ("direction", if side.is_buyer { "buys" } else { "sells" }.to_owned()),
@@ -464,7 +467,7 @@ impl Renderer {
             SideField::Quantity => ("quantity", self.amount_text(&side.security).await?),
             SideField::Cash => ("cash", self.amount_text(&side.cash).await?),
             SideField::Date => ("settlement_date", side.date.iter().map(ToString::to_string).collect()),
-            // Only the hash of the common reference is known.
+            // Show a placeholder, because only the hash of the common reference is known.
             SideField::CommonReference => ("common_reference", "another one".to_owned()),
         })
     }

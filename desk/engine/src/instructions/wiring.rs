@@ -31,8 +31,8 @@ use crate::base::keyed::RefCountedMap;
 use crate::history::references::ReferenceResolver;
 use crate::settle::settings::DayRules;
 
-/// The opened database of queued instructions. It is opened before the journal, so that it can record first that the
-/// journal is new.
+/// The opened database of queued instructions. The desk opens it before the journal, so that a journal reset is
+/// recorded here before the new journal is created.
 #[derive(Debug)]
 pub(crate) struct InstructionFile {
     store: InstructionStore,

@@ -14,7 +14,7 @@ use seams::saturating;
 use trades::CalendarDay;
 
 const DAY_MS: u64 = 86_400_000;
-/// The number that chrono gives to 1 January 1970.
+/// The day number of 1 January 1970 in `chrono`, which counts days from the start of the Common Era.
 const EPOCH_DAY: i32 = 719_163;
 
 /// A calendar date, stored as days since 1 January 1970.
@@ -70,7 +70,7 @@ pub(crate) struct BusinessDays {
 }
 
 impl BusinessDays {
-    /// This date if it is a business day, or else the next one.
+    /// Returns `date` if it is a business day, and otherwise the next business day.
     pub(crate) fn on_or_after(&self, mut date: SettlementDate) -> SettlementDate {
         while self.closed_weekdays.contains(&date.weekday()) || self.holidays.contains(&date) {
             date = date.plus(1);
@@ -90,7 +90,7 @@ impl Default for DeskTimeZone {
 }
 
 impl DeskTimeZone {
-    /// The date at this time.
+    /// Returns the local date in this time zone at `time`.
     pub fn date_at(self, time: LogTime) -> SettlementDate {
         SettlementDate::from_naive(self.local_datetime(time).date())
     }
@@ -115,7 +115,7 @@ impl DeskTimeZone {
         format!("{} {:02}:{:02}:{:02}", local.date(), local.hour(), local.minute(), local.second())
     }
 
-    /// A time in RFC 3339 with the zone's offset, so that it begins with the business date.
+    /// Formats a time in RFC 3339 with this zone's UTC offset, so that the text begins with the local business date.
     pub fn offset_text(self, time: LogTime) -> String {
         let instant = timestamp(time).unwrap_or(Timestamp::MAX);
         format!("{:.3}", instant.display_with_offset(self.0.to_offset(instant))).replace("+00:00", "Z")

@@ -19,28 +19,28 @@ pub trait Caller: Send + Sync + Debug + 'static {
     /// Records that an instruction is about to be queued or changed.
     fn record_change(&self, subject: &str, value: serde_json::Value) -> Result<(), Problem>;
 
-    /// Records that an instruction was not queued, or may not have been.
+    /// Records for auditing that a request to queue an instruction failed, or that its outcome is unknown.
     fn record_refusal(&self, request: &QueuedRequest, error: &EngineError);
 
     /// Returns the caller's name for instruction histories. An approver's name must differ from the author's.
     fn name(&self) -> &str;
 
-    /// Returns the level at which the caller places and releases holds.
+    /// Returns the caller's privilege level for placing and releasing holds.
     fn hold_level(&self) -> HoldLevel;
 
-    /// Refuses a caller that has lost its rights since its request began.
+    /// Fails if the caller has lost its access rights since its request began.
     fn check_still_valid(&self) -> Result<(), Problem>;
 
-    /// Refuses a party that the caller may not act for.
+    /// Fails if the caller is not permitted to act for `party`.
     fn may_act_for(&self, party: &Party) -> Result<(), Problem>;
 
     /// Returns the parties whose settlements the caller may see, including in responses and error messages.
     fn visibility(&self) -> Visibility;
 
-    /// Refuses legs in which the party pays more than the caller may deliver.
+    /// Fails if `party` pays more in `legs` than the caller is permitted to deliver.
     fn may_deliver(&self, party: &Party, legs: &[Leg]) -> Result<(), Problem>;
 
-    /// Records how an instruction has ended.
+    /// Records the result of an instruction for auditing.
     fn record_end(&self, index: usize, instruction: &Instruction, result: Result<TransactionId, &EngineError>);
 }
 

@@ -1,10 +1,13 @@
-//! The controls of a party's reference: its holds, its approval, its amended terms and its cancellation.
+//! The *controls* of a party's reference, which decide whether it may settle: its holds, its approval, its amended
+//! terms and its cancellation.
 //!
-//! Desks share the controls through a numbered chain of markers on the ledger. Each marker holds the whole state, and
-//! the ledger accepts each number only once. The encodings are part of both the marker format and the store format.
+//! Desks share the controls through a numbered chain of on-ledger records, called *markers*. Each marker contains the
+//! whole state, and the ledger accepts each number only once. The encodings are part of both the marker format and the
+//! store format.
 //!
-//! Invariant: every hold stays pending until it has a marker of its own, even if it repeats another, and a release lifts only the
-//! markers that its desk had seen. Concurrent changes merge so that the stops of both remain.
+//! Invariant: every hold stays pending until it is published in its own on-ledger record, even if it repeats an earlier
+//! hold. A release removes only the holds that the releasing desk had seen. Merging two concurrent changes preserves
+//! the holds and cancellations of both.
 
 use std::collections::BTreeMap;
 
@@ -13,18 +16,19 @@ use injected_bugs::{InjectedBug, is_injected};
 use ledger::LogTime;
 use ledger::identifier::canonical_bytes;
 
-/// Who owns a hold. A caller can release the holds of its own level and of lower ones.
+/// The privilege level of the caller that placed a hold. A caller can release holds of its own level and of lower
+/// levels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub enum HoldLevel {
-    /// Tokens that act only for some parties.
+    /// The hold was placed by a party-scoped token. This is the lowest privilege level.
     Party,
-    /// Tokens that act for all parties.
+    /// The hold was placed by a token that may act for all of the desk's parties.
     Desk,
-    /// Tokens with the right `administer`.
+    /// The hold was placed by a token with the `administer` right. This is the highest privilege level.
     Administrator,
 }
 
-/// How a token asked for a hold.
+/// The way in which a caller requested a hold on an instruction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) enum HoldSource {
     /// The hold was placed by an explicit hold request.
@@ -48,14 +52,15 @@ pub(crate) enum Approval {
     Given,
 }
 
-/// The only terms on which a reference may settle, once it has been amended or released, or needs an approval.
+/// The only terms on which a reference may settle. The restriction applies once its instruction needs an approval, has
+/// been amended, or has been released from a hold.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct BoundTerms {
-    /// The number of amendments at all desks.
+    /// The number of times that the terms have been amended, across all desks.
     pub(crate) amendments: u32,
     pub(crate) digest: [u8; 32],
     pub(crate) approval: Approval,
-    /// The tokens that wrote these terms, and therefore cannot approve them.
+    /// The names of the access tokens that submitted or amended these terms, and therefore cannot approve them.
     pub(crate) authors: Vec<String>,
 }
 
@@ -98,7 +103,9 @@ impl Control {
             (has_other_terms && digest.is_some(), StopReason::OtherTerms),
             (terms.is_some_and(|terms| terms.approval == Approval::Awaited), StopReason::Unapproved),
             (!self.holds.is_empty(), StopReason::Held),
-            // an immediate instruction was not waiting for a release, so released terms do not bind it
+            // For an immediate instruction, enforce the permitted terms only if they were amended or need approval.
+            // Releasing a hold also records permitted terms, but those do not apply, because the immediate instruction
+            // was never on hold.
             (
                 has_other_terms && terms.is_some_and(|it| it.amendments > 0 || it.approval != Approval::NotNeeded),
                 StopReason::OtherTerms,
@@ -107,7 +114,7 @@ impl Control {
         stops.into_iter().find_map(|(applies, stop)| applies.then_some(stop))
     }
 
-    /// Merges a concurrent state. The later amendment wins, and `self` wins ties.
+    /// Merges a concurrently changed state into `self`. The later amendment takes precedence, and `self` wins a tie.
     pub(crate) fn join(mut self, other: &Self) -> Self {
         self.cancelled_by = self.cancelled_by.or_else(|| other.cancelled_by.clone());
         for (level, hold) in &other.holds {
@@ -120,7 +127,8 @@ impl Control {
             (Some(own), Some(other)) => {
                 let (mut later, earlier) = if other.amendments > own.amendments { (other, own) } else { (own, other) };
                 if later.digest == earlier.digest {
-                    // an approval does not outlast an amendment, even one that was undone
+                    // Keep an earlier approval only if the terms have not been amended since. An amendment invalidates
+                    // the approval even if it was later undone.
                     let approval_max =
                         if later.amendments == earlier.amendments { Approval::Given } else { Approval::Awaited };
                     later.approval = later.approval.max(earlier.approval.min(approval_max));
@@ -133,23 +141,24 @@ impl Control {
     }
 }
 
-/// The markers of one reference.
+/// The history of one reference's holds, approvals and cancellation, as recorded on the ledger.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ControlChain {
-    /// The revision of each marker, ending with the newest.
+    /// The revision id of each change recorded on the ledger for the reference, oldest first.
     pub(crate) revisions: Vec<u64>,
-    /// The newest marker's position on the ledger. `control` is the state after that marker.
+    /// The journal position of the newest change recorded on the ledger for the reference.
     pub(crate) position: u64,
     pub(crate) control: Control,
-    /// The number of the next marker.
+    /// The sequence number under which the reference's next change must be recorded on the ledger.
     pub(crate) next_number: u64,
 }
 
 impl ControlChain {
-    /// Adds the next marker in log order. `last_seen_position` is the position of the newest marker that the writing
-    /// desk knew, if the marker records it.
+    /// Applies the next marker (an on-ledger record of the reference's holds, approval and cancellation) in log order.
+    /// `last_seen_position` is the position of the newest marker that the writing desk had seen, if recorded.
     ///
-    /// Numbers normally keep a desk from writing past a marker that it has not seen, but pruning makes them available again.
+    /// `last_seen_position` is used to detect concurrent writes. Sequence numbers normally prevent them, but a number
+    /// can be reused once the ledger has pruned its record.
     pub(crate) fn push(&mut self, position: u64, revision: u64, control: &Control, last_seen_position: Option<u64>) {
         let is_concurrent = last_seen_position.is_some_and(|last_seen_position| last_seen_position < self.position);
         let earlier = std::mem::take(&mut self.control);
@@ -158,22 +167,23 @@ impl ControlChain {
         (self.position, self.control) = (position, control.clone().join(&retained));
         self.revisions.push(revision);
         if self.control != *control {
-            // Add a second revision, because the merged state is also new to the desk that wrote the marker.
+            // Add a second revision, because the merged state is also new to the desk that published this change.
             self.revisions.push(!revision);
         }
     }
 }
 
-/// One desk's copy of a reference's controls.
+/// One desk's local copy of a reference's holds, approval and cancellation.
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct ControlReplica {
     pub(crate) control: Control,
-    /// The last revision seen on the ledger, and the local ones since. Any of those may have been published.
+    /// The last revision id seen on the ledger, followed by the ids of all later local changes. Any of the local
+    /// changes may already have been published.
     revisions: Vec<u64>,
     /// Whether the latest local revision may be missing from the ledger.
     pub(crate) is_pending: bool,
-    /// The position of the newest marker that this process has merged. It is not stored, because a restore reuses
-    /// positions.
+    /// The journal position of the newest on-ledger change that this process has merged. It is not stored, because
+    /// positions are reused after a restore.
     #[borsh(skip)]
     position: u64,
 }
@@ -183,7 +193,8 @@ impl ControlReplica {
         self.revisions.last().copied()
     }
 
-    /// Places a hold. A file's hold does not replace a manual one, because a later file could then release it.
+    /// Places a hold. A hold from a trade file does not replace a manual hold, because a later file could then release
+    /// it.
     pub(crate) fn place_hold(&mut self, level: HoldLevel, hold: Hold, now: LogTime) {
         let placed = Control { holds: [(level, hold)].into(), ..Control::default() }.join(&self.control);
         if std::mem::replace(&mut self.control, placed) != self.control
@@ -193,14 +204,16 @@ impl ControlReplica {
         }
     }
 
-    /// Records that `control` has changed locally.
+    /// Records that this desk has changed the reference's holds, approval or cancellation, so that the change gets
+    /// published on the ledger.
     pub(crate) fn add_revision(&mut self, now: LogTime) {
         let hash = blake3::hash(&canonical_bytes(&(&self.revisions, now, &self.control)));
         self.revisions.extend(hash.as_bytes().first_chunk().copied().map(u64::from_le_bytes));
         self.is_pending = true;
     }
 
-    /// Merges the ledger's chain into this replica. A chain that is older than one already merged is ignored.
+    /// Merges the holds, approvals and cancellation recorded on the ledger into this replica. `chain` is ignored if a
+    /// newer version has already been merged.
     pub(crate) fn merge(&mut self, chain: &ControlChain, now: LogTime) {
         if chain.position < self.position {
             return;
@@ -229,7 +242,8 @@ impl ControlReplica {
 mod tests {
     use super::*;
 
-    /// Runs steps such as `a:hold` on three desks. Returns whether `a` and `b` end on hold.
+    /// Runs a script of `desk:action` steps, such as `a:hold`, on three desks. Returns whether the reference is on hold
+    /// after desks `a` and `b` have synchronised.
     fn ends_on_hold(steps: &str) -> bool {
         let (mut desks, mut chain) = (<[ControlReplica; 3]>::default(), ControlChain::default());
         for (time, step) in (0..).zip(steps.split(' ').chain(["a:sync", "b:sync", "a:sync"])) {
@@ -237,7 +251,8 @@ mod tests {
             let desk = &mut desks[usize::from(step.as_bytes()[0] - b'a')];
             match &step[2..] {
                 "copy" => *desk = first,
-                // `blind` writes under the number of a pruned marker, without having seen the newer ones
+                // `sync` merges the ledger's state and then publishes. `blind` publishes without merging, like a desk
+                // that reuses the sequence number of a pruned record.
                 mode @ ("sync" | "blind") => {
                     if mode == "sync" {
                         desk.merge(&chain, now);
@@ -265,7 +280,7 @@ mod tests {
     fn a_release_lifts_only_the_holds_that_its_desk_knew() {
         for (steps, is_held) in [
             ("a:hold a:sync b:sync b:release", false),
-            // before the desk has learned that its marker committed
+            // Desk `a` releases its hold before it has learned that the hold committed on the ledger.
             ("a:hold a:sync a:release", false),
             ("a:hold b:copy a:sync a:release", false),
             ("a:hold a:sync b:sync b:release a:hold", true),

@@ -1,4 +1,4 @@
-//! Immediate instructions, as callers write them.
+//! The request format of immediate instructions, which the desk executes at once instead of queueing them.
 
 use std::time::Duration;
 
@@ -70,8 +70,8 @@ pub struct Instruction {
     /// The id of proposed terms, which identifies all their legs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub terms: Option<String>,
-    /// The references that earlier releases derived from the same file line. If the party has used one of them, that
-    /// reference applies.
+    /// The references that older desk versions derived from the same file line. If the party has already used one of
+    /// them, it is used instead of `reference`.
     #[serde(skip)]
     pub earlier_references: Vec<String>,
     /// Additional references, which only a file line can set.
@@ -91,7 +91,7 @@ pub struct FurtherReferences {
 }
 
 impl Instruction {
-    /// Refuses a field that the action would ignore.
+    /// Fails if an optional field outside `allowed` is set, because the instruction's action would ignore that field.
     pub(crate) fn allow_only_fields(&self, allowed: &[&str]) -> Result<(), Problem> {
         let fields = [
             ("reference", &self.reference),

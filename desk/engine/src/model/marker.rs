@@ -1,17 +1,18 @@
-//! Markers: records that desks leave on the ledger for each other.
+//! Markers, which are on-ledger records that desks use to share state with each other.
 //!
-//! A marker settles terms whose two legs cancel out, in a reserved asset, between a party and a single-use key. So it neither
-//! consumes nor creates an output. Its content is in the party's references to those terms.
+//! A marker is a settlement between a party and a single-use key, in a reserved asset. Its two legs cancel out, so it
+//! neither consumes nor creates an output. The marker's content is encoded in the references that the party attaches to
+//! the settlement.
 
 use client::{Client, Key, TransactionBuilder};
 use ledger::{AssetType, Leg, Party, Quantity, SettlementReference, Symbol, Terms};
 
 const SYMBOL: &str = "seriatim.marker";
-/// Every reference of a marker begins with this.
+/// The prefix of every reference that belongs to a marker (an on-ledger record that desks use to share state).
 pub(crate) const MARKER_PREFIX: &str = "seriatim.marker:";
 
-/// The length of a marker's name, which is its first reference. Each further reference carries `CONTENT_BYTES` of
-/// content.
+/// The length in bytes of the name that identifies a marker (an on-ledger record shared between desks). The name is
+/// encoded in the marker's first reference, and the content in the remaining references.
 pub(crate) const NAME_BYTES: usize = 16;
 pub(crate) const CONTENT_BYTES: usize = 62;
 
@@ -19,17 +20,19 @@ fn marker_asset(issuer: Party) -> AssetType {
     AssetType { issuer, symbol: SYMBOL.parse::<Symbol>().expect("the symbol is valid") }
 }
 
-/// Whether these legs belong to a marker. Such legs cancel out, so hiding them hides no movement of funds.
+/// Whether these legs form a marker (an on-ledger record shared between desks) instead of a real settlement. A marker's
+/// legs cancel out, so it can be hidden from users without hiding any movement of funds.
 pub(crate) fn is_marker(legs: &[Leg]) -> bool {
     matches!(legs, [out, back] if out.asset.symbol.as_str() == SYMBOL && *back == reversed(*out))
 }
 
-/// Encodes up to [`CONTENT_BYTES`] bytes as a marker reference.
+/// Encodes up to [`CONTENT_BYTES`] bytes as a reference: [`MARKER_PREFIX`], followed by the bytes in hexadecimal.
 pub(crate) fn marker_reference(bytes: &[u8]) -> SettlementReference {
     format!("{MARKER_PREFIX}{}", hex::encode(bytes)).parse().expect("the bytes fit into a reference")
 }
 
-/// Adds a marker of `party`. Both parties have to sign.
+/// Adds a marker (an on-ledger record shared between desks) for `party` to `transaction`. Both `party` and `other` must
+/// sign the transaction.
 pub(crate) fn add_marker(
     transaction: &mut TransactionBuilder,
     [party, other]: [Party; 2],
@@ -43,7 +46,7 @@ pub(crate) fn add_marker(
     }
 }
 
-/// A new key from the client's source of randomness.
+/// Generates a single-use signing key from the client's source of randomness.
 pub(crate) fn single_use_key(client: &Client) -> Key {
     let mut seed = [0; 32];
     seed.chunks_mut(size_of::<u64>()).for_each(|part| part.copy_from_slice(&client.nonce().to_le_bytes()));

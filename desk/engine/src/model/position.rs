@@ -18,16 +18,19 @@ const START: &str = "start";
 /// A cursor into the journal's events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReaderPosition {
-    /// Before the ledger's first batch.
+    /// The cursor before the ledger's first batch.
     Start,
-    /// After an event. The tag is a hash of the event, so it is the same at every desk, and survives a restore if the
-    /// event does.
+    /// The cursor after an event: its journal position and a hash of the event. The cursor is therefore the same at
+    /// every desk, and stays valid after a restore that preserves the event.
     Event(u64, u64),
-    /// After an event, for a reader of pages that has already been informed of the gaps.
+    /// The cursor after the last event of a page. It also indicates that the reader has already been warned about
+    /// missing history.
     Page(u64, u64),
-    /// After a position that has no event. The tag is a hash of the cluster and its incarnation.
+    /// The cursor after a journal position that has no event. The second value is a hash of the cluster and its
+    /// incarnation.
     BetweenEvents(u64, u64),
-    /// After a position without a tag, as issued by earlier releases. Its history is unknown.
+    /// A bare journal position, as issued by earlier releases. It does not identify the ledger history to which it
+    /// belongs.
     Untagged(u64),
 }
 
@@ -50,8 +53,8 @@ impl ReaderPosition {
 }
 
 pub(crate) fn event_tag(record: &SettlementRecord) -> u64 {
-    // The time distinguishes a transaction that was resubmitted after a restore. Proposals omit it, because a proposal
-    // imported from the ledger's state has no time.
+    // Include the time in the hash, to distinguish a transaction that was resubmitted after a restore. Proposals omit
+    // the time, because a proposal imported from the ledger's state has none.
     let time = (record.event != EventKind::Proposed).then_some(record.time);
     tag_of(&canonical_bytes(&(record.transaction, time)))
 }

@@ -1,4 +1,4 @@
-//! A settlement as of one of its events.
+//! The journal's record type, which describes the state of a settlement after one of its events.
 
 mod offer_reference;
 
@@ -17,9 +17,9 @@ use utoipa::ToSchema;
 
 pub(crate) use offer_reference::{OfferReference, TRADE_REFERENCE_BYTES_MAX};
 
-/// The last millisecond that RFC 3339 can write.
+/// The latest time that RFC 3339 can represent (the end of the year 9999), in Unix milliseconds.
 const TIME_MS_MAX: u64 = 253_402_300_799_999;
-/// The number of low bits of a position that hold the event's index within its transaction.
+/// The number of low bits of a journal position that store the event's index within its transaction.
 const EVENT_INDEX_BITS: u32 = 16;
 
 /// The status of a settlement. Only `settled` is final, because terms that ended in any other way can be proposed
@@ -51,7 +51,7 @@ impl SettlementStatus {
     }
 }
 
-/// The batch of an event, and its time.
+/// The number and log time of the batch that contains an event.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct EventTime {
     pub(crate) batch: u64,
@@ -64,7 +64,7 @@ impl From<&Head> for EventTime {
     }
 }
 
-/// A settlement as of one of its events. The encoding is part of the journal's format.
+/// The state of a settlement after one of its events. The encoding is part of the journal's format.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct SettlementRecord {
     /// The event's position: its transaction's log position, followed by 16 bits for its index in the transaction.
@@ -83,9 +83,9 @@ pub struct SettlementRecord {
     pub legs: Vec<Leg>,
     /// The nonce of the terms.
     pub nonce: u64,
-    /// The allocations that are locked to the terms until they settle.
+    /// The allocations that hold funds in escrow until the settlement completes.
     pub allocations: Vec<(Origin, Allocation)>,
-    /// All references so far, each with its party and the kind of event that used it.
+    /// All references used for this settlement so far, each with its party and the kind of event that used it.
     pub references: Vec<(Party, SettlementReference, EventKind)>,
 }
 
@@ -104,7 +104,8 @@ impl SettlementRecord {
         self.batch == 0
     }
 
-    /// Fails if the settlement's status is `unknown`, because the proposal ended during a journal gap.
+    /// Fails if the settlement's status is `unknown`, which means that the proposal closed in history that the journal
+    /// is missing.
     pub fn expect_known_outcome(&self) -> Result<(), Problem> {
         let reason = "the proposal ended in batches that the ledger pruned before this desk had read them, and it may \
             have settled. Query another desk, or reconcile it with the counterparty";
@@ -125,7 +126,8 @@ impl SettlementRecord {
         let netted = as_netted_payment(event).filter(|_| before.is_none());
         let event = netted.as_ref().unwrap_or(event);
         let (legs, nonce, mut allocations, mut references) = match before {
-            // Funds that were locked twice are refunded after the settlement, which does not change its status.
+            // Ignore a refund that follows the settlement. Such a refund only returns a duplicate allocation, and does
+            // not change the settlement's status.
             Some(before) if before.status() == SettlementStatus::Settled && event.references.is_empty() => return None,
             Some(before) => (before.legs, before.nonce, before.allocations, before.references),
             None if event.legs.is_empty() => return None,
@@ -170,8 +172,8 @@ impl SettlementRecord {
         self.legs.iter().any(|leg| leg.payer == *party || leg.receiver == *party)
     }
 
-    /// Returns the party's own reference for the settlement: the reference from which its offer was derived, or else
-    /// its last reference.
+    /// Returns the party's own reference for the settlement. For an offer, this is the seller's reference without the
+    /// offer suffix. Otherwise it is the last reference that the party used.
     pub fn reference_of(&self, party: &Party) -> Option<SettlementReference> {
         let offered = OfferReference::from_record(self).filter(|(seller, _)| seller == party);
         let last = || {
@@ -194,12 +196,13 @@ impl SettlementRecord {
         self.terms.is_some() && Terms::referenced(Vec::new(), party, stored).nonce == self.nonce
     }
 
-    /// Returns the kind of event for which `party` used this reference, or a look-alike.
+    /// Returns the kind of event in which `party` used this reference, or a look-alike spelling of it.
     pub(crate) fn event_with_reference(&self, party: &Party, reference: &SettlementReference) -> Option<EventKind> {
         self.find_reference(party, reference).map(|(_, kind)| kind)
     }
 
-    /// Like [`Self::event_with_reference`], but also returns the reference as stored.
+    /// Finds the party's use of `reference` or a look-alike spelling. Returns the reference as stored, and the kind of
+    /// event that used it.
     pub(crate) fn find_reference(
         &self,
         party: &Party,
@@ -214,12 +217,12 @@ impl SettlementRecord {
     }
 }
 
-/// The position of a transaction's first event.
+/// Returns the journal position of the first event of the transaction at log position `sequence`.
 pub(crate) const fn first_position_of(sequence: Sequence) -> u64 {
     sequence.get() << EVENT_INDEX_BITS
 }
 
-/// A time in RFC 3339, with milliseconds.
+/// Formats a time in RFC 3339, with millisecond precision.
 pub fn time_text(time: LogTime) -> String {
     humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(time.unix_millis().min(TIME_MS_MAX)))
         .to_string()

@@ -1,4 +1,4 @@
-//! Requests to queue or amend an instruction, as callers write them.
+//! The request formats for queueing or amending an instruction.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use ledger::Quantity;
@@ -116,7 +116,8 @@ impl QueuedRequest {
         }
     }
 
-    /// Converts the request to the immediate instruction under which a refusal is recorded.
+    /// Converts the request to the equivalent immediate instruction, which is the form in which a refusal is recorded
+    /// for auditing.
     pub(crate) fn as_instruction(&self) -> Instruction {
         Instruction {
             action: match self.action {
@@ -171,7 +172,7 @@ pub struct Amendment {
 pub enum QueuedChange {
     /// Prevents the instruction from settling until it is released.
     Hold,
-    /// Ends a hold.
+    /// Releases a hold on the instruction.
     Release,
     /// Gives a second person's approval for the instruction to settle.
     Approve,
@@ -200,6 +201,7 @@ pub struct QueuedName {
     pub reference: String,
     /// The party that owns the reference. Required only if several parties use the same reference.
     pub party: Option<String>,
-    /// A change is refused unless the instruction has this version.
+    /// The expected version of the instruction. If set, the change is refused unless the instruction currently has this
+    /// version.
     pub version: Option<u32>,
 }

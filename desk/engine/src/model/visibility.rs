@@ -1,4 +1,4 @@
-//! What a caller may see of the desk's settlements: all of them, or those of some parties.
+//! Defines which of the desk's settlements a caller may see: all settlements, or only those of specific parties.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -37,7 +37,8 @@ impl Visibility {
         self.0.as_deref()
     }
 
-    /// Whether the caller may see a settlement. Markers are never visible.
+    /// Whether the caller may see a settlement. Markers (the internal records that desks share on the ledger) are never
+    /// visible.
     pub fn can_see(&self, record: &SettlementRecord) -> bool {
         if is_marker(&record.legs) {
             return false;

@@ -7,10 +7,10 @@ use utoipa::ToSchema;
 use super::instruction::Instruction;
 use super::request::QueuedRequest;
 
-/// Stored texts are truncated to this many characters. No valid field is this long.
+/// The maximum number of characters stored per field. Longer text is truncated, and no valid field is this long.
 const TEXT_CHARACTERS_MAX: usize = 1_000;
 
-/// The fields as they were sent. A line that could not be read has none.
+/// The fields of an instruction, exactly as submitted. All are absent for a file line that could not be parsed.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[schema(as = SentInstruction)]
 pub struct WrittenTerms {

@@ -1,4 +1,4 @@
-//! Instructions and lines that have failed.
+//! Stores and searches failed instructions and failed trade file lines.
 //!
 //! A failure is `open` until its reference is queued or settles, or a user dismisses it. The journal is checked only
 //! when the failure is read, so settlements cause no work here, and settlements at other desks count too.
@@ -46,7 +46,7 @@ pub enum FailureState {
 }
 
 impl FailureState {
-    /// As JSON writes it.
+    /// Returns the name used in JSON.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Open => "open",
@@ -60,7 +60,7 @@ impl FailureState {
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[schema(as = Failure)]
 pub struct FailureView {
-    /// The id. Treat it as an opaque string.
+    /// The failure's id. Treat it as an opaque string.
     pub id: String,
     /// The time of the failure, in RFC 3339 format.
     pub time: String,
@@ -80,7 +80,7 @@ pub struct FailureView {
     /// The id of the file that contained the instruction.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file: Option<String>,
-    /// The line number in that file.
+    /// The instruction's line number in its file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub line: Option<u64>,
     /// The name of the token that dismissed the failure.
@@ -88,7 +88,7 @@ pub struct FailureView {
     pub dismissed_by: Option<String>,
 }
 
-/// Which failures to find. All conditions that are given must hold.
+/// A search filter for failed instructions. A failure must match every condition that is set.
 #[derive(Debug, Clone, Default)]
 pub struct FailureFilter {
     /// Matches only the failures that the caller may see.
@@ -206,7 +206,8 @@ impl Results {
                 "failures are occurring faster than they can be stored: some are recorded only in the access log"
             );
         }
-        // A single job writes all failures that have accumulated by the time it runs.
+        // Start a write job only for the first buffered failure, because the job writes all failures that have
+        // accumulated by the time it runs.
         if unwritten.len() == 1 {
             let (unwritten, oldest) = (std::sync::Arc::clone(&self.unwritten_failures), self.oldest_id());
             drop(self.run(move |connection| {
@@ -292,7 +293,7 @@ impl Results {
         let high = filter.until.map_or(u64::MAX, first_id_at).min(below);
         let state = match filter.state {
             Some(FailureState::Open) => "AND state = 'open'",
-            // A failure that is stored as open may have been resolved since.
+            // Also read the failures that are stored as open, because they may have been resolved since.
             Some(FailureState::Resolved) => "AND state <> 'dismissed'",
             Some(FailureState::Dismissed) => "AND state = 'dismissed'",
             None => "",
@@ -341,7 +342,8 @@ impl Results {
 
     async fn is_resolved(&self, FailureRow { id, audience, batch, view }: &FailureRow) -> Result<bool, Problem> {
         let reference = view.reference.as_deref().and_then(|text| parse_reference_forms("reference", text).ok());
-        // With these errors the reference belongs to another instruction, so its settlement resolves nothing.
+        // Never resolve a failure with one of these errors. Its reference belongs to another instruction, so a
+        // settlement under that reference is unrelated.
         let Some(reference) =
             reference.filter(|_| ![codes::REFERENCE_TAKEN, codes::INSTRUCTION_ENDED].contains(&view.problem.code))
         else {
@@ -351,7 +353,8 @@ impl Results {
         let known_party = |name: &Option<String>| name.as_deref().and_then(|name| book.party(name).ok());
         let (party, action) = (known_party(&terms.party), terms.action.as_deref().unwrap_or_default());
         let users: Vec<Party> = match (party, action) {
-            // the line's party may be either side, and a rejection names the counterparty's reference
+            // Look up the reference for both parties, because a trade line's party may be either side, and a rejection
+            // uses the counterparty's reference.
             (Some(party), "trade" | "reject") => [party].into_iter().chain(known_party(&terms.counterparty)).collect(),
             (Some(party), _) => vec![party],
             (None, _) => journal.parties_using(reference.plain().clone()).await?,
@@ -359,7 +362,8 @@ impl Results {
         let is_visible = |party: Party| is_visible_to(audience.as_deref(), Some(&party.to_string()));
         let time = LogTime::from_unix_millis(id / super::IDS_PER_MILLISECOND);
         for user in users {
-            // The reference has since been queued, and the queued instruction reports its own state.
+            // Treat the failure as resolved if the reference has since been queued, because the queued instruction
+            // reports its own state.
             if is_visible(user)
                 && party.is_none_or(|party| party == user || view.file.is_some())
                 && self
@@ -371,7 +375,7 @@ impl Results {
             {
                 return Ok(true);
             }
-            // A failure whose outcome was pruned stays open.
+            // Leave the failure unresolved if the ledger has pruned its transaction's outcome.
             let Ok(Some(record)) = journal.find_by_reference(user, reference.plain()).await else { continue };
             let is_done = match action {
                 "withdraw" | "reject" | "cancel" => {

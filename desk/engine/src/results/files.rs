@@ -41,7 +41,7 @@ pub enum FileState {
 /// A submitted trade file.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct FileSummary {
-    /// The id. Treat it as an opaque string.
+    /// The file's id. Treat it as an opaque string.
     pub id: String,
     /// The name given by the sender.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -95,7 +95,8 @@ pub struct LineResult {
     /// Identifies the line's queued instruction. Query that instruction for its current state.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub instruction: Option<QueuedKey>,
-    /// True if the line's hold, cancellation or other change binds only this desk.
+    /// True if the line's hold, cancellation or other change is not yet on the ledger, and so applies only at this
+    /// desk.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     pub local_only: bool,
@@ -116,7 +117,7 @@ pub struct LineResult {
 pub struct QueuedKey {
     /// The instruction's party.
     pub party: String,
-    /// That party's reference.
+    /// The party's reference for the instruction.
     pub reference: String,
 }
 
@@ -148,7 +149,7 @@ pub struct LineResultPage {
     pub next: Option<u64>,
 }
 
-/// Which files to find. All conditions that are given must hold.
+/// A search filter for submitted trade files. A file must match every condition that is set.
 #[derive(Debug, Clone, Default)]
 pub struct FileFilter {
     /// Matches only the files that the caller may see.
@@ -174,8 +175,7 @@ pub struct FileSummaryPage {
     pub next: Option<String>,
 }
 
-/// An SQL condition for a file with failures that are stored as open. `IS_UNFINISHED` matches a recent file that was
-/// not completed.
+/// The SQL condition that matches a trade file with at least one failed line in the state `open`.
 const HAS_FAILURES: &str = "EXISTS (SELECT 1 FROM failures WHERE file = files.id AND state = 'open')";
 const IS_UNFINISHED: &str = "(NOT is_done AND id >= ?4 AND NOT EXISTS (
     SELECT 1 FROM files AS later WHERE later.is_done AND later.sender = files.sender AND later.name IS files.name AND later.id > files.id))";
@@ -224,7 +224,8 @@ impl Results {
             for part in statement.query_map(params![id, sql_integer(after), status], |row| from_json_column::<Vec<LineResult>>(row, 0))? {
                 let is_match = |it: &LineResult| it.line > after && status.as_ref().is_none_or(|status| *status == it.status);
                 for line in part?.into_iter().filter(is_match) {
-                    // Several messages may start on the same line, and a page boundary must not separate them.
+                    // End the page only where the line number changes, because several messages may start on the same
+                    // line and must stay together.
                     if let Some(last) = lines.last().map(|last| last.line).filter(|last| lines.len() >= limit && *last != line.line) {
                         return Ok(LineResultPage { lines, next: Some(last) });
                     }
@@ -236,7 +237,7 @@ impl Results {
         .await
     }
 
-    /// Streams the stored response to a file, exactly as its sender received it.
+    /// Streams the stored response for a trade file, exactly as the file's sender received it.
     ///
     /// # Errors
     /// Fails if no complete response is stored.
@@ -287,7 +288,8 @@ impl Results {
             "SELECT id, audience, content, {HAS_FAILURES}, {IS_UNFINISHED} FROM files
              WHERE id >= ?1 AND id < ?2 AND (?3 = '' OR instr(name, ?3)) {attention} ORDER BY id DESC"
         );
-        // Copy the set before reading, because a file is stored as done before it leaves the set.
+        // Copy the ids of the running files before the query, so that a file that finishes meanwhile is not reported as
+        // interrupted. A file is stored as done before its id is removed.
         let running = self.running_files.lock().clone();
         let read = move |connection: &Connection| {
             let mut statement = connection.prepare_cached(&query)?;

@@ -1,4 +1,5 @@
-//! Stores a file's results while they stream to the sender. A database failure is logged, and the file continues.
+//! Stores a trade file's results while they stream to the sender. A database failure is logged, and does not stop the
+//! file's execution.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use crate::files::{FileFault, FileRun, LineReport};
 use crate::model::record::time_text;
 use crate::model::written_terms::truncate_text;
 
-/// The number of line results that are written as one part.
+/// The number of line results that are buffered and then written as one database row.
 const LINES_PER_PART: usize = 256;
 /// The maximum stored size of one file's line results and response, which is about 300,000 rows.
 const FILE_BYTES_MAX: usize = 128 * 1024 * 1024;
@@ -36,7 +37,7 @@ pub struct FileOrigin {
     pub owner: ResultOwner,
 }
 
-/// A chunk of a file's line reports, with the corresponding bytes of the response. The last part has no reports.
+/// A chunk of a file's line reports, with the corresponding bytes of the response. The last chunk has no reports.
 #[derive(Debug)]
 pub struct FilePart {
     /// The line reports, in file order.
@@ -163,10 +164,10 @@ struct Recorder {
     summary: FileSummary,
     /// The journal's last batch when the file started.
     batch: u64,
-    /// The line results that are not written yet. `response` buffers the corresponding bytes.
+    /// The line results that are not written to the database yet.
     lines: Vec<LineResult>,
     response: Vec<u8>,
-    /// The number of parts written so far. `bytes` is their total size.
+    /// The number of chunks of line results written to the database so far.
     parts: i64,
     bytes: usize,
 }

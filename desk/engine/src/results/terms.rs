@@ -1,4 +1,4 @@
-//! The search keys of an instruction or a line.
+//! Builds the keys by which failed instructions and file lines are searched: parties, assets and amounts.
 
 use client::plain_text;
 
@@ -6,7 +6,7 @@ use crate::history::names::Names;
 use crate::model::written_terms::WrittenTerms;
 
 impl WrittenTerms {
-    /// Returns the search keys, one per line. Unknown names are indexed as written.
+    /// Returns the search keys, separated by newlines. Unknown party and asset names are indexed as written.
     pub(super) fn search_keys(&self, names: &Names) -> String {
         let parties = self.party.iter().chain(&self.counterparty).map(|name| party_search_key(names, name));
         let amounts =

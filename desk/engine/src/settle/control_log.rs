@@ -1,8 +1,9 @@
-//! Reads and writes the ledger markers through which desks with the same keys share their holds and cancellations
-//! (decision 0020).
+//! Reads and writes *markers*, the on-ledger records through which desks with the same keys share their holds and
+//! cancellations (decision 0020).
 //!
-//! Invariant: an attempt that begins after a stop was acknowledged sees its marker. A desk submits only if its journal was current
-//! less than [`LEASE`] ago, and a stop is acknowledged only when its marker is that old. So a payment needs no extra round trip.
+//! Invariant: once a hold or cancellation is acknowledged, every later settlement attempt sees it. A desk submits only
+//! if its journal was up to date less than [`LEASE_DURATION`] ago, and acknowledges a hold or cancellation only when
+//! its on-ledger record is at least that old. A payment therefore needs no extra round trip.
 
 mod key;
 mod pruned;
@@ -34,16 +35,17 @@ use crate::model::record::SettlementRecord;
 
 pub(crate) use key::MarkerContent;
 
-/// How long a desk may treat its journal as current. Covers two linearizable reads at 70 ms between sites. All versions
-/// of the desk must use the same value.
+/// How long a desk may treat its journal as up to date after catching up. The lease covers two linearizable reads at a
+/// latency of 70 ms between sites. All versions of the desk must use the same value.
 const LEASE: Duration = Duration::from_millis(380);
-/// Allows for monotonic clocks that run at different rates.
+/// The extra time to wait for other desks' leases to expire, because monotonic clocks run at slightly different rates.
 const LEASE_MARGIN: Duration = Duration::from_millis(20);
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(150);
-/// How many times the lease is renewed after its last use, which takes about a minute.
+/// The maximum number of times that the desk renews its journal lease (the period in which the journal counts as up to
+/// date) while idle. The renewals last about a minute.
 const IDLE_RENEWALS: u32 = 400;
-/// The maximum number of references in one transaction, which the last marker may exceed. This uses about half of the
-/// limits on bytes and terms.
+/// The soft limit on the number of references in a transaction that publishes holds and cancellations. The last record
+/// added may exceed it. The value uses about half of the ledger's limits on bytes and terms.
 const REFERENCES_MAX: usize = 384;
 
 #[derive(Debug)]
@@ -56,7 +58,8 @@ pub(crate) struct ControlLog {
     calendar: Arc<Calendar>,
     keys: Mutex<BTreeMap<Party, Arc<OnceCell<MarkerKey>>>>,
     searches: Mutex<BTreeMap<Party, Arc<MarkerSearch>>>,
-    /// The journal has everything that was acknowledged before this instant.
+    /// The start of the current lease. The journal contains everything that the ledger acknowledged before this
+    /// instant.
     current_at: Mutex<Option<Instant>>,
     lease_used: Notify,
 }
@@ -84,14 +87,15 @@ impl ControlLog {
         })
     }
 
-    /// Waits until the journal has every stop that any desk has acknowledged.
+    /// Waits until the journal contains every hold and cancellation that any desk has acknowledged.
     pub(crate) async fn catch_up(&self) -> Result<(), Problem> {
         self.lease_used.notify_one();
         let has_lease = self.current_at.lock().is_some_and(|at| at.elapsed() < LEASE);
         if has_lease || is_injected(InjectedBug::CatchUpSkipped) { Ok(()) } else { Box::pin(self.renew_lease()).await }
     }
 
-    /// Waits until the journal has every marker that has committed.
+    /// Waits until the journal has caught up with the ledger, and renews the lease during which the journal counts as
+    /// up to date.
     pub(crate) async fn renew_lease(&self) -> Result<(), Problem> {
         let started_at = Instant::now();
         self.follower.until_current().await?;
@@ -100,26 +104,28 @@ impl ControlLog {
         Ok(())
     }
 
-    /// Keeps the lease valid while the desk is in use.
+    /// Periodically renews the lease that lets the desk treat its journal as up to date, for as long as the desk is in
+    /// use.
     pub(crate) async fn run_lease_renewal(&self) -> ! {
         loop {
             self.lease_used.notified().await;
             for _ in 0..IDLE_RENEWALS {
-                // after a failure, each attempt catches up by itself
+                // Ignore a failed renewal, because each settlement attempt then catches up with the ledger itself.
                 drop(futures::future::join(self.renew_lease(), sleep(RENEWAL_INTERVAL)).await);
             }
         }
     }
 
-    /// Waits until every other desk is guaranteed to see the markers that are now in the journal.
+    /// Waits until every other desk is guaranteed to see the holds and cancellations that are now in the journal.
     pub(crate) async fn until_leases_expire(&self) {
         if !is_injected(InjectedBug::LeaseNotAwaited) {
             sleep_until(self.journal.markers().last_added_at() + LEASE + LEASE_MARGIN).await;
         }
     }
 
-    /// Reads the marker chain of one of a party's references from the journal, querying the ledger for any gaps. Fails
-    /// for a blocked party, whose markers the desk may be unable to find.
+    /// Reads the history of holds, approvals and cancellations for the reference `subject`. Queries the ledger for any
+    /// history that the journal is missing. Fails while the desk is waiting for the party's keys, because it might miss
+    /// records without them.
     pub(crate) async fn read_chain(&self, party: Party, subject: NoteId) -> Result<ControlChain, Problem> {
         if let Some(reason) = self.names.blocked_reason(&party) {
             return Err(Problem::new(ProblemKind::Forbidden, reason));
@@ -149,14 +155,16 @@ impl ControlLog {
                 (None, _) => None,
             };
         }
-        // Order by position instead of number, because the number of a pruned marker can be reused.
+        // Apply the records in journal order instead of by sequence number, because the number of a pruned record can
+        // be reused.
         markers
             .into_iter()
             .for_each(|(position, it)| chain.push(position, it.revision, &it.control, it.last_seen_position));
         Ok(chain)
     }
 
-    /// The reference that an event is about, if it is a marker of one of the desk's parties.
+    /// If `record` publishes a hold, approval or similar change for one of the desk's parties, returns the id of the
+    /// affected reference.
     pub(crate) async fn subject_of(&self, record: &SettlementRecord) -> Result<Option<NoteId>, Problem> {
         let party = record.references.first().map(|(party, ..)| *party);
         let Some(party) = party.filter(|party| is_marker(&record.legs) && self.names.can_act_for(party)) else {
@@ -169,13 +177,15 @@ impl ControlLog {
         self.client.nonce()
     }
 
-    /// Appends markers of one party, each under the given number. Returns when the journal has them.
+    /// Publishes a party's markers (on-ledger records of holds, approvals and cancellations), each under the given
+    /// sequence number. Returns once they are in the journal.
     ///
-    /// Markers bypass the outbox, because the store tracks them as pending, and a late duplicate is rejected since its
-    /// number is taken.
+    /// These records bypass the outbox. The instruction store already tracks them as pending, and the ledger rejects a
+    /// late duplicate because its sequence number is taken.
     pub(crate) async fn append(&self, party: Party, markers: Vec<(u64, MarkerContent)>) -> Result<(), EngineError> {
         let (key, signer, other) = (self.key(party).await?, self.names.signer(&party)?, single_use_key(&self.client));
-        // a wrong local clock must not keep a stop off the ledger
+        // Base the validity period on the ledger's clock, so that a wrong local clock cannot prevent publishing a hold
+        // or cancellation.
         self.calendar.calibrate().await?;
         let context = self.client.context().await?;
         let validity_ms = context.valid_until.unix_millis().saturating_sub(self.client.now().unix_millis());
@@ -214,7 +224,8 @@ fn decrypt_marker(key: &MarkerKey, record: &SettlementRecord) -> Option<MarkerCo
     key.open(record.nonce, record.references.iter().map(|(_, it, _)| it))
 }
 
-/// A marker in an unknown format counts as a hold that only an administrator can release.
+/// Returns the content to assume for an on-ledger record whose format is unknown: a hold that only an administrator can
+/// release.
 fn unreadable_marker_hold(subject: NoteId, revision: u64) -> MarkerContent {
     let hold = Hold { placed_by: "a desk of a newer version".to_owned(), source: HoldSource::Request };
     MarkerContent {

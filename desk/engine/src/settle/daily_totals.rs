@@ -3,8 +3,8 @@
 //! A total is the sum of today's deliveries in the journal, from any desk, and the instructions that are queued or in
 //! flight at this desk.
 //!
-//! Invariant: a delivery is always counted. Its reservation is removed only after the journal has been read past the
-//! point at which the delivery finished.
+//! Invariant: the total never omits a delivery. A pending delivery's amount stays reserved until the journal has been
+//! read past the point at which the delivery finished.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,7 +30,8 @@ type Account = (Party, AssetType);
 /// A delivery that has not settled yet.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Delivery {
-    /// The payer's reference. `None` if the delivery is only checked.
+    /// The id of the payer's reference, or `None` to check the delivery against the daily threshold without reserving
+    /// its amount.
     pub(crate) reference: Option<NoteId>,
     pub(crate) leg: Leg,
     pub(crate) date: Option<SettlementDate>,
@@ -46,16 +47,17 @@ pub(crate) struct DailyTotals {
 
 #[derive(Debug, Default)]
 struct Totals {
-    /// The start of the day being counted. `after` is the cursor of the last event counted.
+    /// The start of the day that the totals cover.
     since: Option<LogTime>,
     after: Option<u64>,
     delivered: BTreeMap<Account, i128>,
-    /// The open proposals in `delivered`, with their payers.
+    /// The terms id and payer of each open proposal whose locked funds are already included in the delivered totals.
     open_proposals: BTreeSet<(TermsId, Party)>,
     reserved: BTreeMap<NoteId, (Account, SettlementDate, i128)>,
     reserved_sums: BTreeMap<(Account, SettlementDate), i128>,
-    /// The released reservations, each with the refresh count at its release. A reservation with `None` counts until
-    /// the next day.
+    /// The reservations of finished deliveries, which the next refresh from the journal removes. Each value is the
+    /// `refresh_count` at the time of release, or `None` if the outcome is unknown and the amount must stay reserved
+    /// until the next day.
     released: BTreeMap<NoteId, Option<u64>>,
     refresh_count: u64,
 }
@@ -79,8 +81,8 @@ impl DailyTotals {
         }
     }
 
-    /// Reserves a delivery, replacing any earlier reservation with the same reference. Returns whether the total for
-    /// the delivery's business date then exceeds the threshold.
+    /// Adds a pending delivery to its payer's daily total, replacing any earlier reservation with the same reference.
+    /// Returns whether the total for the delivery's business date then exceeds the approval threshold.
     pub(crate) fn reserve(&self, rules: &DayRules, Delivery { reference, leg, date }: Delivery) -> bool {
         let (account, units, mut totals) =
             ((leg.payer, leg.asset), leg.quantity.min(QUANTITY_MAX).minor_units(), self.totals.lock());
@@ -102,7 +104,8 @@ impl DailyTotals {
         total > threshold.minor_units() && !is_injected(InjectedBug::DailyTotalIgnored)
     }
 
-    /// Releases a reservation. If the delivery's outcome is unknown, the amount still counts for the rest of the day.
+    /// Releases the amount that a finished delivery reserved in its payer's daily total. If the delivery's outcome is
+    /// unknown, the amount stays reserved for the rest of the day.
     pub(crate) fn release(&self, reference: NoteId, is_outcome_unknown: bool) {
         let totals = &mut *self.totals.lock();
         if totals.reserved.contains_key(&reference) {
@@ -111,7 +114,7 @@ impl DailyTotals {
     }
 
     async fn read_events(&self) -> Result<(), Problem> {
-        // If the ledger is unreachable, use its last known date.
+        // Ignore a failed refresh: if the ledger is unreachable, the calendar uses the last known date.
         drop(self.calendar.refresh().await);
         let since = Some(self.calendar.zone().start_of(self.calendar.today()));
         let refresh = self.totals.lock().begin_refresh(since);
@@ -146,8 +149,8 @@ impl Totals {
         self.refresh_count
     }
 
-    /// Adds a journal record to the totals. A proposal counts once its funds are locked. An open offer does not,
-    /// because its queued instruction has a reservation.
+    /// Adds the deliveries in a journal record to the daily totals. A proposal counts as delivered once its funds are
+    /// locked. A seller's open offer is skipped, because its queued instruction has already reserved the amount.
     fn add_record(&mut self, record: &SettlementRecord) {
         let (is_settled, seller) =
             (record.status() == SettlementStatus::Settled, OfferReference::seller_reference_of(record));

@@ -1,4 +1,5 @@
-//! Prevents an instruction's amounts from changing meaning when an asset description adds decimals.
+//! Prevents an instruction's amounts from changing meaning when an issuer sets an asset's decimals in an asset
+//! description. Until then, amounts are in minor units.
 //!
 //! | State of the asset | Handling of `1000 USD` |
 //! |---|---|
@@ -31,11 +32,12 @@ use crate::settle::swap::swap_signers;
 pub(crate) enum ResolvedInstruction {
     /// The instruction is ready to execute.
     Resolved(Resolution),
-    /// The instruction already settled, before one of its assets was given decimals.
+    /// The instruction repeats a settlement that was made in minor units, before the issuer set the asset's decimals.
     AlreadySettled(Resolution, Box<SettlementRecord>),
 }
 
-/// Resolves instructions using the ledger's current asset descriptions.
+/// Parses instructions with each asset's current decimals, and prevents an amount from changing meaning if the issuer
+/// sets the decimals concurrently.
 #[derive(Debug)]
 pub(crate) struct DecimalsGuard {
     client: Client,
@@ -72,7 +74,8 @@ impl DecimalsGuard {
         &self.resolver
     }
 
-    /// Resolves an instruction that the desk is about to execute.
+    /// Resolves the names and amounts of an instruction that the desk is about to execute, using each asset's current
+    /// decimals.
     pub(crate) async fn resolve(
         &self,
         caller: &dyn Caller,
@@ -105,15 +108,16 @@ impl DecimalsGuard {
         }
     }
 
-    /// Refreshes the descriptions of the instruction's assets. Returns a delivered asset that has been neither
-    /// described nor used, if any. A swap delivers both of its assets.
+    /// Refreshes the cached descriptions (name and decimals) of the instruction's assets. Returns the asset to be
+    /// delivered if it has no description and has never been used. For a swap, both assets are considered.
     async fn refresh(&self, instruction: &Instruction) -> Result<Option<AssetType>, Problem> {
         let received = self.assets.refresh(instruction.receive.as_deref()).await?;
         let delivered = self.assets.refresh(instruction.deliver.as_deref()).await?;
         Ok(delivered.or(received.filter(|_| instruction.action == InstructionAction::Swap)))
     }
 
-    /// Resolves an instruction that delivers an asset that has been neither described nor used.
+    /// Resolves an instruction that delivers a new asset, which has no asset description and has never been used on the
+    /// ledger.
     async fn resolve_first_use(
         &self,
         caller: &dyn Caller,
@@ -135,13 +139,15 @@ impl DecimalsGuard {
         }
         caller.may_deliver(&leg.payer, &[leg])?;
         if !matches!(commitment, Commitment::Issue(_)) {
-            // Fail now, because a strategy might wait for funds that are only issued after the asset is described.
+            // Fail immediately, because none of this asset has been issued. If the instruction waited for funds, the
+            // issuer could set the asset's decimals in the meantime, which would change what the amount means.
             let [payer, amount, _] = self.presenter.format_leg_parts(&leg).await?;
             let payer = if matches!(commitment, Commitment::Swap(_)) { &payer } else { "the party" };
             return Err(EngineError::Insufficient(format!("{payer} must deliver {amount}, but none has been issued")));
         }
         self.record_first_use(&signer, leg.asset).await?;
-        // A description may have committed before the first use.
+        // Resolve the instruction again, because the issuer may have set the asset's decimals before the first use was
+        // recorded.
         self.refresh(instruction).await?;
         Ok(ResolvedInstruction::Resolved(self.resolver.resolve(instruction).await?))
     }
@@ -157,8 +163,8 @@ impl DecimalsGuard {
         Ok(caller.may_act_for(party)?)
     }
 
-    /// Records a use of an asset on the ledger without moving funds. The issuer atomically grants itself bookkeeping
-    /// treatment and revokes the grant.
+    /// Marks an asset as used on the ledger without moving funds. The issuer creates a bookkeeping grant for itself and
+    /// revokes the grant in the same atomic group.
     async fn record_first_use(&self, issuer: &Arc<dyn Signer>, asset: AssetType) -> Result<(), EngineError> {
         let lock = self.first_use_locks.acquire(*asset.issuer.as_bytes());
         let _guard = lock.lock().await;
@@ -179,8 +185,8 @@ impl DecimalsGuard {
         Ok(())
     }
 
-    /// Checks whether an instruction that was refused for a missing decimal point repeats an earlier settlement in
-    /// minor units. Returns the refusal otherwise.
+    /// Handles an instruction that was refused because its amount has no decimal point. If it repeats a settlement from
+    /// before the asset had decimals, returns that settlement. Otherwise returns `refusal`.
     async fn resolve_repeat(
         &self,
         caller: &dyn Caller,
@@ -202,8 +208,8 @@ impl DecimalsGuard {
         };
         self.check_rights(caller, &party, &commitment)?;
         let Some(record) = self.lookup.find_current(party, &reference).await? else { return Err(refusal) };
-        // A settlement after the description may have been written with a decimal point, and this instruction may mean
-        // whole units.
+        // Treat the instruction as a repeat only if the settlement predates the asset's decimals. A later settlement
+        // may have been written with a decimal point, while this instruction may mean whole units.
         let is_earlier = described_at.is_some_and(|log_position| record.position >> 16 <= log_position.get());
         if is_earlier && is_recorded_as(&record, &party, &reference, &commitment) {
             let operation = DeskOperation::Referenced(reference, commitment);
@@ -219,9 +225,9 @@ impl DecimalsGuard {
         Err(EngineError::Problem(problem))
     }
 
-    /// Returns a head at which the delivered asset was neither described nor used, for an externally signed
-    /// instruction. The transaction includes the head, so that [`Self::check_decimals_unchanged`] can detect
-    /// descriptions that the signer did not know about.
+    /// Returns the ledger's current head if the asset that the instruction delivers has no description and has never
+    /// been used. An externally signed transaction includes this head, so that [`Self::check_decimals_unchanged`] can
+    /// detect decimals that were set after the transaction was prepared.
     pub(crate) async fn head_if_asset_unused(&self, instruction: &Instruction) -> Result<Option<SeenHead>, Problem> {
         let Some(asset) = self.refresh(instruction).await? else { return Ok(None) };
         let head = self.client.position(Consistency::Linearizable).await?;
@@ -232,8 +238,8 @@ impl DecimalsGuard {
             .then_some(SeenHead { size: head.size, log_root: head.log_root }))
     }
 
-    /// Refuses a transaction that was prepared in minor units if its previously unused asset has since been given
-    /// decimals.
+    /// Refuses a prepared transaction if the issuer set the decimals of a previously unused asset after the transaction
+    /// was prepared, because the amounts were parsed as minor units.
     pub(crate) async fn check_decimals_unchanged(&self, prepared: &Prepared) -> Result<(), Problem> {
         let Body { seen_head: Some(seen_head), intent, .. } = prepared.body() else { return Ok(()) };
         let assets = match intent {
@@ -266,7 +272,7 @@ impl DecimalsGuard {
     }
 }
 
-/// Returns the leg in which the desk delivers an asset, if the commitment includes that leg.
+/// Returns the leg in which the desk delivers `asset`, or `None` if the operation does not specify that leg.
 fn delivered_leg(commitment: &Commitment, party: &Party, asset: &AssetType) -> Option<Leg> {
     match commitment {
         Commitment::Pay(leg) | Commitment::Issue(leg) => Some(*leg),

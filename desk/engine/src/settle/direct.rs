@@ -1,4 +1,5 @@
-//! Transactions that spend no position, and so need no strategy: issues, descriptions, rejections, withdrawals.
+//! Submits the transactions that spend no position and therefore need no contention strategy: issuances, asset
+//! descriptions, and rejections and withdrawals of proposals.
 
 use std::sync::Arc;
 
@@ -72,7 +73,8 @@ impl DirectSender {
                 self.follower.until_reached(*batch).await;
                 self.outbox.drop_known(&signed.id());
             }
-            // After a restart, the desk must not resubmit or re-sign a transaction that it reported as failed.
+            // Remove the failed transaction from the outbox durably, so that the desk does not resubmit or re-sign it
+            // after a restart.
             Outcome::Refused { .. } | Outcome::Rejected { rejection: Rejection::SignatureInvalid { .. }, .. } => {
                 self.outbox.withdraw(&signed.id()).await.map_err(|fault| disk_failed("outbox", fault))?
             }
@@ -104,7 +106,8 @@ impl DirectSender {
             let (signer, mut transaction) = (self.names.signer(&asset.issuer)?, self.client.begin().await?);
             transaction.describe(description.clone());
             match self.send(&signer, transaction).await {
-                // Another desk described the asset first.
+                // Ignore this rejection, which means that another desk described the asset first. The code below checks
+                // that the two descriptions are identical.
                 Err(EngineError::Rejected(rejection)) if matches!(*rejection, Rejection::NoteRepeated { .. }) => {}
                 result => drop(result?),
             }

@@ -1,7 +1,7 @@
 //! Previews the effect of instructions without executing them.
 //!
 //! ```text
-//! instruction ─► names, amounts, rights, what the ledger has (concurrently) ─► the forecast (one after another) ─► the response
+//! instruction ─► resolve names, amounts, permissions and ledger state (concurrent) ─► forecast (serial) ─► response
 //! ```
 //! Invariant: nothing here signs, sends, writes or reserves, and the caller records no instruction.
 
@@ -38,7 +38,8 @@ use crate::settle::swap::swap_signers;
 
 use forecast::Forecast;
 
-/// How long each of an instruction's two steps (lookup and forecast) may wait for nodes.
+/// The timeout for each of the two steps in an instruction's dry run: reading from the ledger, and predicting the
+/// effect.
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 /// The maximum number of instructions in one dry run that query the ledger concurrently.
 const CONCURRENT_LOOKUPS_MAX: usize = 64;
@@ -47,9 +48,9 @@ const CONCURRENT_LOOKUPS_MAX: usize = 64;
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = DryRun)]
 pub struct DryRunView {
-    /// Always true.
+    /// Marks the response as the result of a dry run. Always true.
     dry_run: bool,
-    /// Always `understood`, as in the dry run of a file.
+    /// The instruction's status. Always `understood`, which means that the instruction is valid but was not executed.
     status: &'static str,
     /// The reference under which the instruction would settle.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -88,7 +89,7 @@ pub struct DryRuns {
 pub struct DryRun {
     request: Arc<DryRunRequest>,
     lookup_permits: Arc<Semaphore>,
-    /// Receives the forecast from the previous instruction once that instruction has been checked.
+    /// Receives the predicted balances, references and proposals once the previous instruction has been checked.
     forecast: Option<oneshot::Receiver<Forecast>>,
 }
 
@@ -100,7 +101,7 @@ struct DryRunRequest {
     journal_caught_up: OnceCell<()>,
 }
 
-/// An instruction that is being checked.
+/// A handle to the task that checks one instruction of a dry run.
 #[derive(Debug)]
 pub struct PendingCheck(JoinHandle<Result<DryRunView, EngineError>>);
 
@@ -140,7 +141,8 @@ impl DryRun {
             let view =
                 with_step_timeout(Box::pin(async { request.add_to_forecast(&mut forecast, index, findings?).await }))
                     .await;
-            // Sending fails if this is the last instruction.
+            // Pass the predicted state to the next instruction. Ignore a failed send, which means that there is no next
+            // instruction.
             drop(to_next.send(forecast));
             view
         }))

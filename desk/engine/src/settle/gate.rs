@@ -1,4 +1,4 @@
-//! Keeps immediate instructions from bypassing a hold, a cancellation or an approval.
+//! Prevents immediate (not queued) instructions from bypassing a hold, a cancellation or a required approval.
 //!
 //! Invariant: a reference is never queued or cancelled at this desk while an immediate instruction with it is in flight.
 
@@ -25,8 +25,9 @@ use crate::model::caller::Caller;
 use crate::model::control::StopReason;
 use crate::model::instruction::FurtherReferences;
 
-/// Checks immediate instructions against queued instructions. The gate has its own locks, so that a payment never waits
-/// for the instruction book.
+/// Checks each immediate (not queued) instruction before it runs. The instruction is refused if it needs approval or
+/// its reference is queued, on hold or cancelled. This type has its own locks, so that a payment never waits for the
+/// instruction queue's lock.
 #[derive(Debug)]
 pub(crate) struct SettlementGate {
     rules: Mutex<Arc<DayRules>>,
@@ -46,7 +47,7 @@ pub(crate) struct GateReferences {
     pub(crate) cancelled: BTreeMap<NoteId, Cancellation>,
     /// The references of immediate instructions that finished with an unknown outcome.
     pub(crate) unresolved: BTreeSet<NoteId>,
-    /// The number of active guards for each reference and guard kind.
+    /// The number of `ReferenceGuard` locks currently held, by reference and kind of lock.
     guard_counts: BTreeMap<(NoteId, GuardKind), usize>,
 }
 
@@ -55,8 +56,8 @@ pub(crate) struct Cancellation {
     pub(crate) party: Party,
     pub(crate) reference: SettlementReference,
     pub(crate) cancelled_by: String,
-    /// The revision of the control marker that a request is waiting for. If `None`, any marker that cancels the
-    /// reference is enough.
+    /// The revision number that the on-ledger cancellation record must carry to confirm this cancellation to the
+    /// waiting request. If `None`, any record that cancels the reference is enough.
     pub(crate) revision: Option<u64>,
 }
 
@@ -74,7 +75,8 @@ enum GuardKind {
     Claim,
 }
 
-/// A lock on a set of references that excludes guards of the other `GuardKind`.
+/// A lock on a set of references, which prevents an immediate instruction from running while one of its references is
+/// being queued or cancelled, and vice versa.
 #[derive(Debug)]
 pub(crate) struct ReferenceGuard {
     gate: Arc<SettlementGate>,
@@ -82,15 +84,16 @@ pub(crate) struct ReferenceGuard {
     references: Vec<NoteId>,
 }
 
-/// A reference that an immediate instruction uses.
+/// A party's reference in an immediate (not queued) instruction. It is checked for holds, cancellations and pending
+/// approvals before the instruction runs.
 #[derive(Debug)]
 pub(crate) struct UsedReference {
     party: Party,
     reference: SettlementReference,
     /// The id under which a hold, cancellation or pending approval of this reference is recorded.
     reference_id: NoteId,
-    /// Whether this is a trade reference given in addition to the instruction's own. If so, a new instruction may
-    /// replace a cancelled one.
+    /// Whether this is the trade's reference in an instruction that also has a reference of its own. A cancelled trade
+    /// reference may be reused, so that a new instruction can replace the cancelled instruction.
     is_trade_reference: bool,
 }
 
@@ -129,7 +132,8 @@ impl UsedReference {
     }
 }
 
-/// Returns the original reference from which an immediately executed file derived `reference`, if any.
+/// Returns `reference` without the suffix, such as `(matched)`, that the desk appends when it executes a trade file
+/// immediately. Returns `None` if there is no such suffix.
 fn original_reference(reference: &SettlementReference) -> Option<SettlementReference> {
     let (original, suffix) = reference.as_str().strip_suffix(')')?.rsplit_once(" (")?;
     original.parse().ok().filter(|_| matches!(suffix, "TxId" | "matched") || suffix.starts_with("released "))
@@ -168,8 +172,8 @@ impl SettlementGate {
         self.references.lock()
     }
 
-    /// Wraps the caller so that deliveries that need approval are refused. Deliveries under the references in `used`
-    /// count towards the daily totals.
+    /// Returns a wrapper around `caller` that refuses any delivery above an approval threshold. The wrapper adds the
+    /// deliveries to the daily totals under the references in `used`.
     pub(crate) fn without_approval(
         self: &Arc<Self>,
         caller: &Arc<dyn Caller>,
@@ -186,7 +190,8 @@ impl SettlementGate {
         })
     }
 
-    /// Registers an immediate instruction as in flight, once none of its references is claimed.
+    /// Waits until none of an immediate instruction's references is being queued or cancelled, then registers the
+    /// instruction as in flight.
     pub(crate) async fn register_in_flight(self: &Arc<Self>, used: &[UsedReference]) -> ReferenceGuard {
         let references: Vec<NoteId> = used.iter().map(|it| it.reference_id).collect();
         let mut state = self.lock_when_unguarded(GuardKind::Claim, &references).await;
@@ -202,7 +207,8 @@ impl SettlementGate {
         guard
     }
 
-    /// Refuses an immediate instruction whose reference is queued here or stopped at any desk, unless it repeats a settlement.
+    /// Refuses an immediate instruction whose reference is queued at this desk. Also refuses a reference that is on
+    /// hold, cancelled or awaiting approval at any desk, unless the instruction repeats an existing settlement.
     pub(crate) async fn check(&self, used: &[UsedReference]) -> Result<(), EngineError> {
         if let Some(queued) = used.iter().find(|it| self.references().queued.contains(&it.reference_id)) {
             return Err(EngineError::ReferenceTaken(format!(
@@ -213,7 +219,8 @@ impl SettlementGate {
         if used.is_empty() {
             return Ok(());
         }
-        // On failure the outcome is unknown, because an earlier request may have settled the instruction.
+        // Fetch the latest holds and cancellations. If that fails, report an unknown outcome, because an earlier
+        // request may have settled the instruction.
         self.controls.catch_up().await.map_err(outcome_unknown)?;
         for reference in used {
             self.controls.names().expect_unblocked(&reference.party)?;
@@ -234,8 +241,9 @@ impl SettlementGate {
         Ok(stop.filter(|stop| !(used.is_trade_reference && *stop == StopReason::Cancelled)))
     }
 
-    /// Catches up with the ledger and refuses the reference if it is still stopped. The control log's lease covers
-    /// neither releases nor settlements, so a refusal needs a current journal.
+    /// Catches up with the ledger, then refuses the reference if it is still on hold, cancelled or awaiting approval.
+    /// Catching up is necessary because the journal may be missing a recent release or settlement even while the desk's
+    /// read lease is valid.
     async fn refuse_if_still_stopped(&self, used: &UsedReference) -> Result<(), EngineError> {
         self.controls.renew_lease().await.map_err(outcome_unknown)?;
         let is_repeat = self.lookup.find_recorded(used.party, used.party, &used.reference).await?.is_some();

@@ -1,8 +1,9 @@
-//! Runs instructions that share an ordering key in arrival order, and all other instructions concurrently.
+//! Runs instructions that share a reference or terms id in arrival order, and all other instructions concurrently.
 //!
-//! An ordering key is a party's reference or a terms id. A [`OperationId`] knows its references immediately, but its terms
-//! only after names and amounts are resolved. Tickets that may have terms therefore register them in sequence, which
-//! takes no longer than resolving does.
+//! An ordering key is a party's reference or a terms id. Each instruction takes an [`OrderingTicket`], which is its
+//! position in the execution order. Its references are known immediately, but its terms id is known only after names
+//! and amounts are resolved. Instructions therefore register their terms ids in a second step, also in arrival order,
+//! which delays them only until the earlier instructions are resolved.
 //!
 //! Invariants:
 //! 1. A ticket waits only for earlier tickets, so there is no deadlock.
@@ -19,7 +20,8 @@ use tokio::sync::Semaphore;
 use crate::model::caller::Caller;
 use crate::model::instruction::Instruction;
 
-/// The maximum number of finished tickets with an unknown outcome that are retained for their requests.
+/// The maximum number of finished instructions that are tracked because their outcome is unknown. Tracking prevents
+/// later instructions in the same request from overtaking them.
 const RETAINED_TICKETS_MAX: usize = 32_768;
 
 /// A reference or terms id. Instructions with the same key run in arrival order.
@@ -37,17 +39,18 @@ impl OrderingKey {
     }
 }
 
-/// Identifies one of an ordering key's two queues: acceptances (`true`) or all other tickets (`false`).
+/// Identifies a queue of waiting instructions as `(reference or terms id, is acceptance queue)`. Acceptances have their
+/// own queue, so that a proposal never waits for its acceptance.
 type Lane = (OrderingKey, bool);
 
-/// How an instruction uses an ordering key.
+/// How an instruction uses the reference or terms id by which it is ordered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OrderingKeyUse {
-    /// The instruction introduces the reference or proposes the terms.
+    /// The instruction settles or proposes under this reference, or proposes these terms.
     Begins,
-    /// Accepts the proposal.
+    /// The instruction accepts the proposal.
     Accepts,
-    /// Rejects or withdraws the proposal.
+    /// The instruction rejects or withdraws the proposal.
     Cancels,
 }
 
@@ -55,11 +58,13 @@ pub(crate) enum OrderingKeyUse {
 #[derive(Debug, Clone)]
 struct InDoubtInstruction {
     instruction: Arc<Instruction>,
-    /// The request that must be told of the unknown outcome, even if it next uses the ordering key much later.
+    /// Identifies the request that sent the instruction. The unknown outcome is reported to all of that request's later
+    /// instructions with the same reference or terms, however late they arrive.
     request: Weak<dyn Caller>,
 }
 
-/// Orders instructions by tracking the tickets that are unfinished or that finished with an unknown outcome.
+/// Runs instructions with the same reference or terms in arrival order. Tracks the instructions that are unfinished or
+/// whose outcome is unknown.
 #[derive(Debug, Default)]
 pub(crate) struct InstructionOrder(Mutex<LastTickets>);
 
@@ -67,11 +72,13 @@ pub(crate) struct InstructionOrder(Mutex<LastTickets>);
 struct LastTickets {
     by_lane: BTreeMap<Lane, Arc<TicketState>>,
     last_with_terms: Option<Arc<TicketState>>,
-    /// The finished tickets that are still in `by_lane`, oldest first.
+    /// The instructions that finished with an unknown outcome, oldest first, each with the wait queues in which it
+    /// remains.
     retained: VecDeque<(Arc<TicketState>, Vec<Lane>)>,
 }
 
-/// The state that a ticket shares with later tickets. Each semaphore has no permits, and is closed to signal its event.
+/// An instruction's progress, shared with the later instructions that wait for it. Each semaphore has no permits, and
+/// is closed to signal its event.
 #[derive(Debug)]
 struct TicketState {
     terms_registered: Semaphore,
@@ -88,13 +95,15 @@ pub(crate) struct Ticket {
     state: Arc<TicketState>,
     lanes: Vec<Lane>,
     predecessors: Vec<Arc<TicketState>>,
-    /// The ticket that must register its terms before this ticket does.
+    /// The most recent earlier instruction that involves a proposal. This instruction registers its terms id only after
+    /// that instruction has done so, which preserves arrival order.
     terms_predecessor: Option<Arc<TicketState>>,
 }
 
 impl InstructionOrder {
-    /// Issues the next ticket for these ordering keys. If `has_terms` is set, the caller must call
-    /// [`OperationId::register_terms`] before waiting.
+    /// Places an instruction behind the earlier instructions with the same `keys`, and returns the [`Ticket`] with
+    /// which it waits for them. If `has_terms` is set, the caller must call `register_terms` on the ticket before
+    /// waiting.
     pub(crate) fn issue_ticket(
         self: &Arc<Self>,
         keys: impl IntoIterator<Item = (OrderingKey, OrderingKeyUse)>,
@@ -126,8 +135,8 @@ impl InstructionOrder {
 }
 
 impl Ticket {
-    /// Adds `terms` to the ticket's ordering keys. If `terms` is `None`, uses the terms that an earlier ticket with the
-    /// same reference is proposing.
+    /// Orders this instruction behind the earlier instructions with the same `terms`. If `terms` is `None`, uses the
+    /// terms that an earlier instruction with the same reference is proposing.
     pub(crate) async fn register_terms(&mut self, terms: Option<TermsId>, key_use: OrderingKeyUse) {
         if let Some(before) = self.terms_predecessor.take() {
             drop(before.terms_registered.acquire().await);
@@ -140,8 +149,8 @@ impl Ticket {
         self.state.terms_registered.close();
     }
 
-    /// Waits for the earlier tickets with the same ordering keys. Returns their instructions with an unknown outcome,
-    /// if they finished during this wait or belong to the same request.
+    /// Waits for the earlier instructions with the same reference or terms, and returns any whose outcome is unknown.
+    /// Instructions of other requests that finished before this call are ignored.
     pub(crate) async fn wait(&mut self, request: &Arc<dyn Caller>) -> Vec<Arc<Instruction>> {
         let is_same_request =
             |unknown: &InDoubtInstruction| std::ptr::addr_eq(unknown.request.as_ptr(), Arc::as_ptr(request));
@@ -155,7 +164,7 @@ impl Ticket {
         unknown
     }
 
-    /// Tells later tickets that the instruction's outcome is unknown, so it may still commit.
+    /// Records that the instruction's outcome is unknown, so that later instructions can see that it may still commit.
     pub(crate) fn mark_outcome_unknown(&self, instruction: Arc<Instruction>, request: &Arc<dyn Caller>) {
         self.state.unknown_outcome.get_or_init(|| InDoubtInstruction { instruction, request: Arc::downgrade(request) });
     }

@@ -79,7 +79,8 @@ impl Proposals {
     ) -> Result<Proposal, EngineError> {
         let mut record = self.await_proposal(visibility, party, terms).await?;
         if record.status() != SettlementStatus::Open {
-            // funds may have been locked to the terms again
+            // The proposal is no longer open. Catch up with the ledger and look it up again, because the same terms may
+            // have been proposed a second time.
             Box::pin(self.follower.until_current()).await?;
             record = Box::pin(self.find_by_terms(visibility, terms)).await?;
         }
@@ -159,7 +160,8 @@ impl Proposals {
         EngineError::NotProposed(format!("the counterparty's proposal has different terms: {legs}"))
     }
 
-    /// Rejects or withdraws a proposal. Returns the existing record if the proposal already ended that way.
+    /// Rejects or withdraws a proposal, depending on `kind`. Returns the existing record if that rejection or
+    /// withdrawal is already complete.
     pub(crate) async fn cancel(
         &self,
         visibility: &Visibility,
@@ -173,7 +175,8 @@ impl Proposals {
         let lock = self.terms_lock(&terms);
         let _guard = lock.lock().await;
         let mut record = match self.find_by_terms(visibility, &terms).await {
-            // The proposal ended before the journal's first batch, so use the ledger's record of it.
+            // Use the ledger's record of the proposal, because it was settled or refunded before the first batch in the
+            // desk's journal.
             Err(EngineError::NotProposed(_)) if proposal.status() != SettlementStatus::Open => proposal,
             found => found?,
         };
@@ -188,7 +191,8 @@ impl Proposals {
         Ok(record)
     }
 
-    /// Submits one transaction of a rejection or withdrawal, and returns the updated record.
+    /// Rejects or withdraws a proposal by refunding as many of its allocations as fit in one transaction. Returns the
+    /// updated settlement record.
     async fn refund_allocations(
         &self,
         visibility: &Visibility,
@@ -208,7 +212,8 @@ impl Proposals {
                     .or_else(from_events)
                     .ok_or_else(|| outcome_unknown("the settlement is not in the journal"))?)
             }
-            // Another transaction spent an allocation first.
+            // Another transaction spent an allocation first, so read the proposal again to check whether it is already
+            // refunded.
             Err(error) if error.is_conflict() => {
                 self.follower.until_current().await?;
                 let record = self.find_by_terms(visibility, &terms).await?;
@@ -223,7 +228,7 @@ impl Proposals {
     }
 }
 
-/// Adds a rejection or a withdrawal to a transaction, with as many allocations as fit.
+/// Adds a proposal's rejection or withdrawal to a transaction, refunding as many allocations as fit in the transaction.
 pub(crate) fn add_cancellation(
     mut transaction: TransactionBuilder,
     party: &Party,

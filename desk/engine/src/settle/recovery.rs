@@ -25,9 +25,9 @@ use crate::settle::strategies::Strategies;
 const RESUBMISSIONS_MAX: usize = 64;
 /// The delay before a ledger request is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// How long the desk waits for a response before it logs a troubleshooting hint.
+/// How long a starting desk waits for any node to respond before it logs a troubleshooting hint.
 const WARN_AFTER: Duration = Duration::from_secs(5);
-/// How often progress is logged.
+/// How often a starting desk logs its progress in catching up with the ledger.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The recovery steps that the engine runs before it accepts instructions.
@@ -64,12 +64,14 @@ impl Recovery {
     }
 
     pub(crate) async fn run(&self) -> Result<(), DeskFault> {
-        // the follower reports an unreachable ledger
+        // Retry without logging, because the task that follows the ledger already reports when the ledger is
+        // unreachable.
         while self.names.has_party_files() && self.names.refresh_keys().await.is_err() {
             sleep(RETRY_PAUSE).await;
         }
-        // Catch up first, so that nothing is sent to a ledger other than the journal's. An empty ledger needs no
-        // catching up.
+        // Catch up and verify the ledger's identity first, so that transactions are resubmitted only to the ledger that
+        // the journal was built from. Verification is awaited separately, because catching up returns immediately if
+        // the ledger is empty.
         self.catch_up().await;
         self.follower.until_ledger_is_verified().await;
         let is_own_outbox = self.journal.owns_outbox().await.map_err(DeskFault::Journal)?;
@@ -104,7 +106,9 @@ impl Recovery {
             let now = self.client.now();
             let outcomes =
                 self.outbox.recover(&self.client).await.map_err(|fault| DeskFault::file(&fault.path, fault.source))?;
-            // A copy with newer signatures may have committed, so the ledger is asked before its references are used again.
+            // Stop waiting for an expired transaction if the desk has no permission to read its outcome. A re-signed
+            // copy may have committed, so record the outcome as unavailable. The desk then queries the ledger before it
+            // reuses the transaction's references.
             let is_hidden = |sent: &SignedTransaction| now >= sent.valid_until() && self.is_unreadable(sent);
             if outcomes.iter().all(|(sent, outcome)| outcome.is_definite() || is_pruned(outcome) || is_hidden(sent)) {
                 return Ok(outcomes.into_iter().map(|(sent, outcome)| (sent, !outcome.is_definite())).collect());
@@ -113,9 +117,9 @@ impl Recovery {
         }
     }
 
-    /// Looks up the outcomes of the outbox's transactions without resubmitting them, for an outbox that may come from a
-    /// backup or another ledger history. The original callers received either no response or a response that must
-    /// remain true.
+    /// Looks up the outcomes of the outbox's transactions without resubmitting them. This is used if the outbox may
+    /// come from a backup or another ledger history, where resubmitting could contradict a response that a caller has
+    /// already received.
     async fn look_up_outcomes(&self) -> Result<Vec<(SignedTransaction, bool)>, DeskFault> {
         let mut outcomes = Vec::new();
         'kept: for sent in self.load_outbox().await? {
@@ -123,7 +127,8 @@ impl Recovery {
             let status = loop {
                 match client.transaction(&sent.id(), Consistency::Linearizable, false).await {
                     Ok(status) => break status,
-                    // The signer's key is missing, retired or blocked, so a private ledger withholds the outcome.
+                    // Record the outcome as unavailable. A private ledger withholds it if the signer's key is missing,
+                    // retired or blocked.
                     Err(problem)
                         if CredentialRefusal::from_problem(&problem) == Some(CredentialRefusal::Needed)
                             || self.is_unreadable(&sent) =>
@@ -131,7 +136,7 @@ impl Recovery {
                         outcomes.push((sent, true));
                         continue 'kept;
                     }
-                    // The follower logs the failure.
+                    // Retry without logging, because the task that follows the ledger already logs the failure.
                     Err(_problem) => sleep(RETRY_PAUSE).await,
                 }
             };
@@ -146,13 +151,14 @@ impl Recovery {
         Ok(outcomes)
     }
 
-    /// Whether a private ledger withholds the outcome, because the desk can read for none of the signers.
+    /// Returns whether the desk cannot read the transaction's outcome, because the ledger is private and the desk has
+    /// no read access for any of the signers.
     fn is_unreadable(&self, sent: &SignedTransaction) -> bool {
         self.client.is_known_private() && !signers_of(sent).iter().any(|party| self.client.can_read_for(party))
     }
 
-    /// Resubmits the outbox, with new signatures where a rotation has retired them. Otherwise a swap would delay the start until
-    /// it expires.
+    /// Resubmits the outbox's transactions, re-signing any whose keys have been rotated out. Without new signatures, a
+    /// pending swap would delay startup until the swap expires.
     async fn resubmit_with_current_keys(&self) -> Result<(), DeskFault> {
         let signers: Vec<_> =
             self.names.own_parties().iter().filter_map(|party| self.names.signer(party).ok()).collect();
@@ -175,7 +181,7 @@ impl Recovery {
         let newest = loop {
             match timeout(WARN_AFTER, self.client.position(Consistency::Linearizable)).await {
                 Ok(Ok(head)) => break head.batch,
-                // The follower logs the failure.
+                // Retry without logging, because the task that follows the ledger already logs the failure.
                 Ok(Err(_problem)) => sleep(RETRY_PAUSE).await,
                 Err(_elapsed) => tracing::warn!(
                     "no node has responded yet: check that the endpoints are gRPC ports and that a majority of the \
@@ -188,7 +194,8 @@ impl Recovery {
         }
     }
 
-    /// Starts the strategies that have funds locked in open proposals, so that they refund the allocations on expiry.
+    /// Starts the contention strategies of the parties that have funds locked in open proposals, so that the funds are
+    /// refunded when the proposals expire.
     async fn watch_open_proposals(&self) -> Result<(), DeskFault> {
         let open = self.journal.open_proposals().await.map_err(DeskFault::Journal)?;
         for (_, locked) in open.iter().flat_map(|record| &record.allocations) {

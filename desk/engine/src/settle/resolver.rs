@@ -23,7 +23,7 @@ pub(crate) struct Resolution {
 
 #[derive(Debug, Clone)]
 pub(crate) enum DeskOperation {
-    /// An operation that executes at most once per reference.
+    /// A payment, issuance, proposal, acceptance or swap, with the reference that makes it idempotent.
     Referenced(SettlementReference, Commitment),
     /// Refunds a proposal. The kind is [`EventKind::Rejected`] or [`EventKind::Withdrawn`].
     Cancel(EventKind, ProposalName),
@@ -63,7 +63,8 @@ impl Resolver {
         &self.references
     }
 
-    /// Returns a resolver for dry runs, which does not record the amounts that it parses.
+    /// Returns a resolver for dry runs. Unlike the normal resolver, it does not record in the journal that an asset's
+    /// amounts were parsed as minor units.
     pub(crate) fn for_dry_run(&self) -> Self {
         Self { is_dry_run: true, ..self.clone() }
     }
@@ -96,7 +97,7 @@ impl Resolver {
                 self.reference(instruction, party).await?,
                 Commitment::Accept(self.accepted_terms(instruction, party).await?),
             ),
-            // Boxed, so that the swap's future does not enlarge every payment's task.
+            // Box the swap's large future, so that it does not increase the size of every payment's task.
             InstructionAction::Swap => Box::pin(self.swap(instruction, party)).await?,
             InstructionAction::Reject => {
                 DeskOperation::Cancel(EventKind::Rejected, self.proposal_name(instruction, party).await?)
@@ -167,7 +168,8 @@ impl Resolver {
         Ok(Terms::referenced(vec![received, delivered], &received.payer, &counterparty_reference).id())
     }
 
-    /// Returns the name of the proposal that an acceptance without `terms` refers to.
+    /// Returns the proposer and reference that identify the proposal to accept, for an acceptance that has no `terms`
+    /// field.
     pub(crate) async fn intended_proposal(&self, instruction: &Instruction, party: Party) -> Option<ProposalName> {
         let (proposer, forms) =
             (self.counterparty(instruction, party).ok()?, instruction.counterparty_reference().ok()?);
@@ -216,7 +218,8 @@ impl Resolver {
     }
 }
 
-/// Fails unless `record` shows that the reference was used for this same commitment.
+/// Fails unless `record` shows that the party used `reference` for this same action, which makes the instruction a
+/// harmless repeat.
 pub(crate) fn expect_recorded_as(
     record: &SettlementRecord,
     party: &Party,
@@ -234,7 +237,7 @@ pub(crate) fn expect_recorded_as(
     Err(EngineError::ReferenceTaken(detail))
 }
 
-/// Returns whether `record` shows that the reference was used for this same commitment.
+/// Returns whether `record` shows that the party used `reference` for this same action.
 pub(crate) fn is_recorded_as(
     record: &SettlementRecord,
     party: &Party,
@@ -245,7 +248,8 @@ pub(crate) fn is_recorded_as(
         Commitment::Pay(leg) => (EventKind::Paid, record.has_legs(&[*leg])),
         Commitment::Issue(leg) => (EventKind::Issued, record.has_legs(&[*leg])),
         Commitment::Swap(swap) => return swap.has_settled_as(record),
-        // The proposed trade has already settled in full, for example as a swap or as a line of a file.
+        // Also treat a proposal as a harmless resubmission if its trade has already settled, for example as a swap or
+        // from a trade file.
         Commitment::Propose(terms, _) if record.has_legs(&terms.legs) && record.event == EventKind::Settled => {
             return record.is_initiated_by(party, reference)
                 || record.event_with_reference(party, reference) == Some(EventKind::Proposed);

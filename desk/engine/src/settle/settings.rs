@@ -28,7 +28,7 @@ const ITEMS_MAX: usize = 10_000;
 pub struct DaySettings {
     /// The time zone that determines the business date, such as `Europe/Zurich`. The default is `UTC`.
     pub time_zone: Option<String>,
-    /// Approval thresholds, such as `1000000.00 USD`. Larger deliveries need approval from another token.
+    /// Approval thresholds, such as `1000000.00 USD`. A larger delivery must be approved with a second access token.
     pub approval_above: Option<Vec<String>>,
     /// Default cash tolerances for trades that do not specify one.
     pub tolerances: Option<Vec<CashTolerance>>,
@@ -42,7 +42,8 @@ pub struct DaySettings {
     pub closed_weekdays: Option<Vec<String>>,
     /// Dates on which no queued instruction settles, such as `2027-12-25`.
     pub holidays: Option<Vec<String>>,
-    /// The value of one whole unit of each asset, by which netting compares amounts. The default is 1.
+    /// The value of one whole unit of each asset, which netting uses to compare amounts of different assets. The
+    /// default is 1.
     pub netting_rates: Option<Vec<NettingRate>>,
 }
 
@@ -52,7 +53,7 @@ pub struct DaySettings {
 pub struct NettingRate {
     /// The asset, such as `JPY`.
     pub asset: String,
-    /// A positive decimal number, such as `0.0067`.
+    /// The value of one whole unit, as a positive decimal number such as `0.0067`.
     pub rate: String,
 }
 
@@ -60,7 +61,7 @@ pub struct NettingRate {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CashTolerance {
-    /// The buyer.
+    /// The buyer that the tolerance applies to.
     pub party: String,
     /// The tolerance, such as `25.00 USD`.
     pub amount: String,
@@ -68,7 +69,7 @@ pub struct CashTolerance {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct DayRules {
-    /// Incremented on every change, to identify the newer of two stored copies of the rules.
+    /// A counter that is incremented on every change, to identify the newer of two stored copies of the rules.
     pub(crate) revision: u64,
     pub(crate) business_days: BusinessDays,
     pub(crate) daily_approval_above: BTreeMap<AssetType, Quantity>,
@@ -168,7 +169,7 @@ impl DayRules {
         Ok(rules)
     }
 
-    /// Formats the rules as settings, omitting those of parties that the caller may not see.
+    /// Converts the rules to the API's settings format, omitting the entries of parties that the caller may not see.
     pub(crate) async fn to_settings(
         &self,
         visibility: &Visibility,

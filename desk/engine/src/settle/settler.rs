@@ -1,7 +1,7 @@
-//! Executes immediate instructions, at most once per reference.
+//! Executes immediate (not queued) instructions, at most once per reference.
 //!
 //! ```text
-//! its turn ─► in the journal? ─no─► strategy ─► ledger ─► wait for the journal ─► the record
+//! ordering ─► in the journal? ─no─► strategy ─► ledger ─► wait for the journal ─► the record
 //!                  └─yes─► the same instruction? ─► the record, or a refusal
 //! ```
 
@@ -45,7 +45,8 @@ use crate::settle::strategies::Strategies;
 
 pub(crate) use netting::NettingFailure;
 
-/// How long a caller waits for a result. This is longer than a strategy waits for funds or for a node.
+/// How long a caller waits for an instruction's result. This exceeds the time that a contention strategy waits for
+/// funds or for a node.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(45);
 /// The maximum number of instructions in flight. Further instructions wait. Each takes a few kilobytes.
 const IN_FLIGHT_MAX: usize = 32_768;
@@ -125,9 +126,9 @@ impl Settler {
 
     /// Starts an instruction as soon as a permit is available. `index` is the instruction's index in its request.
     ///
-    /// The instruction waits for earlier instructions with the same reference or proposal. If one of them finishes with
-    /// an unknown outcome during the wait, or already did for the same `caller`, only an identical instruction may run,
-    /// because a different instruction could overtake it.
+    /// The instruction waits for earlier instructions with the same reference or proposal. If an earlier instruction
+    /// has an unknown outcome, only an identical retry may run, because a different instruction could overtake it. This
+    /// applies if the earlier instruction finishes during the wait or came from the same `caller`.
     ///
     /// # Errors
     /// Fails if too many instructions remain in flight until the deadline.
@@ -153,13 +154,13 @@ impl Settler {
         self.permits.available_permits() < IN_FLIGHT_MAX
     }
 
-    /// Whether the strategies of these assets can fund a swap.
+    /// Returns whether the contention strategies configured for both assets support single-transaction swaps.
     pub(crate) fn can_swap(&self, assets: [AssetType; 2]) -> bool {
         self.committer.strategies.check_swaps(assets).is_ok()
     }
 
-    /// Issues the ordering ticket for an instruction. A party name that cannot be resolved is skipped, because the
-    /// instruction will fail on it later.
+    /// Places an instruction behind the earlier instructions with the same references, and returns the ticket with
+    /// which it waits for them. An unknown party name is ignored here, because it makes the instruction fail later.
     fn issue_ticket(&self, instruction: &Instruction) -> Ticket {
         let book = self.names.book();
         let key = |party: Option<&String>, reference: Option<&String>, key_use| {
@@ -185,7 +186,7 @@ impl Settler {
         self.order.issue_ticket(keys.into_iter().flatten(), terms_key_use(*action).is_some())
     }
 
-    /// Waits for earlier instructions with the same ordering keys. Even an instruction that will fail must wait,
+    /// Waits for earlier instructions with the same reference or terms. Even an instruction that will fail must wait,
     /// because later instructions wait only for their direct predecessor.
     async fn wait_for_predecessors(
         &self,
@@ -295,7 +296,8 @@ impl Settler {
     }
 }
 
-/// Returns how an action uses its terms as an ordering key, or `None` if the action involves no open proposal.
+/// Classifies an action as proposing, accepting or cancelling terms, which determines the earlier instructions that it
+/// must wait for. Returns `None` for payments, issuances and swaps.
 const fn terms_key_use(action: InstructionAction) -> Option<OrderingKeyUse> {
     match action {
         InstructionAction::Pay | InstructionAction::Issue | InstructionAction::Swap => None,
@@ -305,7 +307,7 @@ const fn terms_key_use(action: InstructionAction) -> Option<OrderingKeyUse> {
     }
 }
 
-/// Submits commitments to the ledger, at most once per reference.
+/// Submits payments, issuances, proposals, acceptances and swaps to the ledger, at most once per reference.
 #[derive(Debug)]
 pub(crate) struct Committer {
     journal: Arc<Journal>,
@@ -354,8 +356,8 @@ impl Committer {
         let _guard = lock.lock().await;
         let mut existing = self.lookup.find_recorded(party, party, &reference).await?;
         if existing.is_some() {
-            // Recheck against a current journal: a proposal may have ended, and a restore may have undone any
-            // settlement.
+            // Catch up with the ledger and read the record again, because a proposal may no longer be open, or a
+            // restore from backup may have undone the settlement.
             Box::pin(self.follower.until_current()).await.map_err(outcome_unknown)?;
             existing = self.lookup.find_recorded(party, party, &reference).await?;
         }
@@ -367,7 +369,8 @@ impl Committer {
                     .find_by_reference(party, &reference)
                     .await?
                     .ok_or_else(|| outcome_unknown("the settlement is not in the journal"))?,
-                // Another desk may have executed the same instruction and consumed the funds or the proposal.
+                // After a conflict, look up the reference on the ledger, because another desk may have executed the
+                // same instruction and consumed the funds or the proposal.
                 Err(error) if error.is_conflict() => {
                     Box::pin(self.lookup.find_on_ledger(party, &reference)).await?.ok_or(error)?
                 }
@@ -378,7 +381,7 @@ impl Committer {
         Ok(record)
     }
 
-    /// Submits a commitment and waits until it is in the journal.
+    /// Submits a payment, issuance, proposal or acceptance, and waits until the journal has recorded it.
     async fn commit(
         &self,
         caller: &dyn Caller,
@@ -440,7 +443,7 @@ impl Committer {
         }
     }
 
-    /// Keeps a transaction in the outbox until the journal has its batch.
+    /// Waits until the journal has recorded `batch`, then releases the transaction's outbox entry.
     async fn wait_until_journalled(&self, batch: u64, outbox_entry: Kept) {
         // If this task is aborted, the entry must stay in the outbox so that the next process finds the transaction.
         let outbox_entry = ManuallyDrop::new(outbox_entry);

@@ -38,14 +38,15 @@ pub use policies::PolicySignature;
 /// How long a prepared transaction stays valid, in milliseconds: time for a person to read and sign it.
 const VALIDITY_MS: u64 = 15 * 60 * 1_000;
 
-/// The maximum number of merge transactions for one instruction. That many spend about 100,000 positions and take about
-/// 25 MB in a response.
+/// The maximum number of transactions that merge a party's positions for one instruction. At this limit, they spend
+/// about 100,000 positions and take about 25 MB in a response.
 const MERGES_MAX: usize = 100;
 
 /// The unsigned transactions of an instruction.
 #[derive(Debug)]
 pub struct PreparedInstruction {
-    /// Merges of the party's positions. They must commit in this order, before `transaction`.
+    /// The transactions that merge the party's positions into larger positions. They must commit in this order, before
+    /// `transaction`.
     pub merges: Vec<Prepared>,
     /// The transaction that carries out the instruction.
     pub transaction: Prepared,
@@ -87,7 +88,8 @@ impl ExternalSigning {
     /// Builds the unsigned transactions for an instruction, without submitting or reserving anything.
     ///
     /// # Errors
-    /// If the instruction is invalid or not permitted, its reference is used, or the party cannot fund it.
+    /// Fails if the instruction is invalid or not permitted, its reference is already in use, or the party has
+    /// insufficient funds.
     pub async fn prepare(
         &self,
         caller: &dyn Caller,
@@ -128,7 +130,8 @@ impl ExternalSigning {
                     transaction.context().limits,
                 );
                 if !is_too_fragmented(&positions, quantity, limits.command_inputs_max) {
-                    // the ledger chooses the positions, so payments that are prepared together do not compete for them
+                    // Use a command, whose inputs the ledger selects, so that payments prepared at the same time do not
+                    // compete for the same positions.
                     let command = Command::Transfer { asset, from: party, to, quantity };
                     return Ok(Prepared::command_as(transaction.context(), command, Some((party, reference)))?);
                 }
@@ -272,7 +275,7 @@ impl ExternalSigning {
         while let Some((asset, required)) = needs.pop_first() {
             let (positions, required) = (spendable_positions(&holdings, &asset), Quantity::new(required));
             self.expect_funds(&positions, asset, required).await?;
-            // each remaining asset needs at least one input
+            // Reserve one input for each asset that still has to be funded.
             inputs_left -=
                 add_inputs(transaction, positions, required, inputs_left.saturating_sub(needs.len()), merges)?;
         }
@@ -294,7 +297,8 @@ impl ExternalSigning {
     }
 }
 
-/// The positive positions of an asset, in the order in which a command spends them.
+/// Returns the positions of `asset` that have a positive quantity, in the order in which the ledger selects them as a
+/// command's inputs.
 fn spendable_positions(holdings: &[LiveOutput], asset: &AssetType) -> Vec<LiveOutput> {
     let is_payable = |output: &&LiveOutput| matches!(output.contract, Contract::Position(it) if it.asset == *asset && it.quantity.is_positive());
     let mut positions: Vec<LiveOutput> = holdings.iter().filter(is_payable).copied().collect();
@@ -306,13 +310,14 @@ fn saturating_sum<'a>(positions: impl Iterator<Item = &'a LiveOutput>) -> Quanti
     Quantity::new(positions.map(|position| quantity_of(position).minor_units()).fold(0, i128::saturating_add))
 }
 
-/// Whether the ledger would reject a command with 211 TooFragmented.
+/// Returns whether the first `inputs_max` positions are too small to cover `required`, so that the ledger would reject
+/// a command with 211 `TooFragmented`.
 fn is_too_fragmented(positions: &[LiveOutput], required: Quantity, inputs_max: usize) -> bool {
     positions.len() > inputs_max && saturating_sum(positions.iter().take(inputs_max)) < required
 }
 
-/// Adds at most `inputs_max` inputs that cover `required`, and returns their count. If necessary, appends to `merges`
-/// and spends the merged outputs.
+/// Adds at most `inputs_max` inputs that cover `required`, and returns their count. If the positions are too small,
+/// appends transactions that merge them to `merges`, and spends the merged outputs.
 fn add_inputs(
     transaction: &mut TransactionBuilder,
     mut positions: Vec<LiveOutput>,

@@ -1,5 +1,5 @@
-//! The desk's contention strategies. Each party has one strategy per asset listed in the settings, and a default
-//! strategy for its other assets.
+//! The desk's contention strategies, which choose the positions that fund concurrent payments. Each party has one
+//! strategy per asset listed in the settings, and a default strategy for its other assets.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,11 +17,11 @@ use tokio::sync::OnceCell;
 
 use crate::base::error::DeskFault;
 
-/// The retry limit for conflicts. Desks that share a key conflict with each other, and callers should not see those
-/// failures.
+/// The maximum number of retries after a transaction conflict. Desks that share a key compete for the same positions,
+/// and retrying hides those conflicts from callers.
 const RETRIES_MAX: u32 = 64;
-/// The maximum number of strategy pairs cached for swaps. Each pair runs a task, and the number of pairs is quadratic
-/// in the number of parties.
+/// The maximum number of cached `JointSwaps` handles, each of which settles the swaps between two parties. Each runs a
+/// task, and their number grows quadratically with the number of parties.
 const PAIRS_MAX: usize = 4_096;
 
 /// Configures the contention strategy used to pay each asset.
@@ -33,7 +33,7 @@ pub struct StrategyChoice {
     pub by_asset: Vec<(String, StrategyConfig)>,
 }
 
-/// Identifies a strategy by party and asset. The asset is `None` for the party's default strategy.
+/// Identifies a contention strategy by party and asset. The asset is `None` for the party's default strategy.
 type StrategyKey = (Party, Option<AssetType>);
 type OpenedStrategy = Arc<OnceCell<Arc<dyn Strategy>>>;
 
@@ -43,9 +43,10 @@ pub(crate) struct Strategies {
     options: StrategyOptions,
     default_strategy: StrategyConfig,
     by_asset: BTreeMap<AssetType, StrategyConfig>,
-    /// The running strategies, each opened on first use.
+    /// The running contention strategies, by party and asset. Each is started on first use.
     opened: Mutex<BTreeMap<StrategyKey, OpenedStrategy>>,
-    /// The swap settlers, keyed by their sorted strategy keys so that swaps in both directions share transactions.
+    /// The cached handles that settle swaps, one per pair of contention strategies. Each pair is sorted, so that swaps
+    /// in both directions use the same handle and can share transactions.
     pairs: Mutex<BTreeMap<[StrategyKey; 2], JointSwaps>>,
 }
 
@@ -81,7 +82,7 @@ impl Strategies {
         Ok(Arc::new(Self { client: client.clone(), options, default_strategy, by_asset, opened, pairs }))
     }
 
-    /// The strategy with which a party pays these assets.
+    /// Returns the contention strategy with which the signer's party pays `assets`, starting the strategy on first use.
     pub(crate) async fn get_or_open(
         &self,
         signer: &Arc<dyn Signer>,
@@ -99,7 +100,7 @@ impl Strategies {
             .map_err(Unsettled::Refused)
     }
 
-    /// Refuses assets whose strategy cannot fund a swap.
+    /// Fails if either asset uses the `split` contention strategy, which does not support single-transaction swaps.
     pub(crate) fn check_swaps(&self, assets: [AssetType; 2]) -> Result<(), Unsettled> {
         let is_split =
             |asset| matches!(self.by_asset.get(asset).unwrap_or(&self.default_strategy), StrategyConfig::Split { .. });
@@ -111,7 +112,8 @@ impl Strategies {
         }
     }
 
-    /// Returns the shared settler for swaps in which each signer pays the corresponding asset.
+    /// Returns the shared handle that settles swaps between the two signers. Each signer pays the asset at the same
+    /// index.
     pub(crate) async fn joint_swaps(
         &self,
         signers: &[Arc<dyn Signer>; 2],
@@ -130,7 +132,8 @@ impl Strategies {
         }
         let mut pairs = pairs();
         if pairs.len() >= PAIRS_MAX {
-            // An evicted pair still completes the swaps that it has accepted.
+            // Clear the full cache. This is safe, because an evicted `JointSwaps` still completes the swaps that it has
+            // accepted.
             pairs.clear();
         }
         Ok(match pairs.entry(key) {
@@ -139,7 +142,8 @@ impl Strategies {
         })
     }
 
-    /// Returns the swappers that fund these accounts, one per strategy and in a deterministic order.
+    /// Returns the handles that fund trades from `accounts`: one `Swapper` per contention strategy involved, in a
+    /// deterministic order.
     pub(crate) async fn swappers(
         &self,
         accounts: Vec<(Arc<dyn Signer>, AssetType)>,

@@ -19,7 +19,7 @@ use crate::model::record::{SettlementRecord, SettlementStatus};
 /// A resolved single-transaction swap, with its terms, parties and references.
 #[derive(Debug, Clone)]
 pub(crate) struct DeskSwap {
-    /// The party's leg, then the counterparty's.
+    /// The swap's terms, with the instructing party's leg first and the counterparty's leg second.
     pub(crate) terms: Terms,
     /// The instructing party, followed by the counterparty.
     pub(crate) parties: [Party; 2],
@@ -52,16 +52,16 @@ impl DeskSwap {
         Ok(self.parties.iter().try_for_each(|party| caller.may_deliver(party, &self.terms.legs))?)
     }
 
-    /// Returns whether `record` settled this trade under the same references, possibly from the other side or in two
-    /// steps.
+    /// Returns whether `record` settled this trade under the same references. The counterparty may have sent the swap,
+    /// or the trade may have settled as a proposal and an acceptance.
     pub(crate) fn has_settled_as(&self, record: &SettlementRecord) -> bool {
         record.status() == SettlementStatus::Settled
             && record.has_legs(&self.terms.legs)
             && self.references.iter().all(|(party, reference)| record.event_with_reference(party, reference).is_some())
     }
 
-    /// Returns the settlement that this swap repeats, given the existing record of each of its references, in order.
-    /// Fails if a reference was used for something else.
+    /// Returns the existing settlement if this swap has already settled. `records` contains the existing record, if
+    /// any, for each of the swap's references, in order. Fails if a reference was used for something else.
     pub(crate) fn find_repeat(
         &self,
         names: &Names,
@@ -92,7 +92,8 @@ impl DeskSwap {
     }
 }
 
-/// The keys of a swap's party and counterparty, if the caller may act for both.
+/// Returns the signers of a swap's party and counterparty. Fails unless the desk has both keys and the caller may act
+/// for both parties.
 pub(crate) fn swap_signers(
     names: &Names,
     caller: &dyn Caller,
@@ -106,7 +107,8 @@ pub(crate) fn swap_signers(
     };
     let signer = |party| names.signer(party).map_err(|missing| EngineError::NoKey(with_advice(&missing.detail())));
     caller.may_act_for(&party)?;
-    // Report a missing key first, because granting the right would not help without the key.
+    // Look up both keys before checking the caller's permission for the counterparty, because granting that permission
+    // would not help if a key is missing.
     let signers = [signer(&party)?, signer(&counterparty)?];
     caller.may_act_for(&counterparty).map_err(|refusal| Problem {
         message: with_advice(&format!("{}, {}", refusal.message, names.book().party_text(&counterparty))),

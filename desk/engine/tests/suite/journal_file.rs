@@ -200,8 +200,8 @@ fn a_format_1_journal_accepts_old_cursors_and_is_complete_only_if_nothing_was_pr
         run(&ledger, &directory, async |engine| engine.journal().assume_history_complete().await.unwrap()).unwrap();
         assert!(run(&ledger, &directory, async |engine| engine.journal().gaps().is_empty()).unwrap());
 
-        // The journal's head is pruned and it has no incarnation, so only an unspent output of its last event can
-        // identify its ledger.
+        // The journal records no incarnation, and the ledger has pruned the head that the journal last saw. The desk
+        // can therefore recognise its ledger only by an unspent output of the journal's last event.
         let other = LocalLedger::new("desk");
         for (ledger, other_desk_directory, is_same) in [(&other, "one", false), (&ledger, "two", true)] {
             downgrade_to_format_1(&directory);

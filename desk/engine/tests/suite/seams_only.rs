@@ -42,7 +42,7 @@ pub(crate) fn run_with_client<T>(
     work: impl AsyncFnOnce(&Engine) -> T,
 ) -> T {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
-    // Starting a blocking-pool thread would call this function for the thread's name.
+    // Panic if the engine starts a blocking-pool thread. Tokio calls this closure to name each new thread.
     runtime.enable_time().start_paused(true).thread_name_fn(|| panic!("the engine has started a thread"));
     let process = async {
         let options = EngineOptions {

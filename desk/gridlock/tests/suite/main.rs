@@ -18,7 +18,8 @@ fn resolve(gridlock: &Gridlock, trades_max: usize) -> Resolution {
     gridlock.resolve(Budget::for_trades(gridlock.trades.len(), trades_max), &|| false)
 }
 
-/// The weight of a set, if it overdraws no account. Shares no code with the solver.
+/// Returns the total weight of the trades whose indices are in `set`, or `None` if settling them overdraws an account.
+/// This check shares no code with the solver.
 fn weight_of(gridlock: &Gridlock, set: &[usize]) -> Option<u128> {
     let legs = || set.iter().flat_map(|index| &gridlock.trades[*index].legs);
     let is_covered = |(account, balance): (usize, &u128)| {
@@ -82,7 +83,7 @@ proptest! {
     }
 }
 
-/// Random payments among the first `accounts`.
+/// Generates `count` pseudo-random payments between accounts with an index below `accounts`.
 fn payments(count: usize, accounts: usize) -> Vec<WeightedTrade> {
     let mut rng = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
     let mut below = |bound: usize| usize::try_from(rng.next_u32()).unwrap() % bound;

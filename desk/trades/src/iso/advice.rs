@@ -9,11 +9,12 @@ use crate::line::WrittenAmount;
 use crate::mapping::ReadingReport;
 use crate::outcome::{LineOutcome, LineReason, LineStatus, QueuedOutcome, QueuedStatus, TradeDifference};
 
-/// The lengths of the schema's `Max35Text`, `Max210Text` and `Max350Text`.
+/// The maximum length of an id, in characters (ISO 20022 type `Max35Text`).
 pub(super) const ID_CHARACTERS_MAX: usize = 35;
 const REASON_CHARACTERS_MAX: usize = 210;
 pub(super) const DETAILS_CHARACTERS_MAX: usize = 350;
-/// The warning about a possible duplicate. It is short enough to share an element with a transaction id.
+/// The warning added to a confirmation if the settlement may be a duplicate. The text must fit in one XML element
+/// together with the transaction id.
 const DUPLICATE_WARNING: &str =
     ". WARNING: the ledger has pruned references, and this one may have settled before. Check your own books";
 const CODE_CHARACTERS_MAX: usize = 4;
@@ -21,8 +22,8 @@ const CODE_CHARACTERS_MAX: usize = 4;
 pub(super) const DIGITS_MAX: usize = 18;
 pub(super) const AMOUNT_DECIMALS_MAX: usize = 5;
 
-/// Returns the start of a response file. Several messages are wrapped in a non-standard root element. The list of
-/// elements read goes in an XML comment, because the standard has no field for it.
+/// Returns the start of an XML response file. A file with several messages gets a non-standard `Messages` root element.
+/// The report of which elements were read is written as an XML comment, because ISO 20022 has no field for it.
 pub(crate) fn response_prologue(messages: u64, reading: Option<&ReadingReport>) -> String {
     let comment = reading.map(|reading| format!("<!-- {reading} -->\n")).unwrap_or_default();
     let root = if messages == 1 { "" } else { "<Messages>\n" };
@@ -72,7 +73,8 @@ impl IsoMessage {
             )
         };
         if self.name == CANCELLATION && outcome.settled.is_some() {
-            // the code with which sese.027 denies a cancellation because the instruction has settled
+            // Respond with `DSET`, the sese.027 code for denying a cancellation because the instruction has already
+            // settled.
             return identification + &proprietary("DSET");
         }
         if self.name == CANCELLATION
@@ -80,7 +82,8 @@ impl IsoMessage {
             && !outcome.is_outcome_unknown
             && outcome.reason.is_none()
         {
-            // Omit the instruction's id, which would report it as rejected although it can still settle.
+            // Reject the cancellation request with `NONREF` in place of the instruction's id. With the real id, the
+            // status advice would report the instruction itself as rejected, although it can still settle.
             return wrap_in_path("TxId/AcctOwnrTxId", "NONREF") + &reason("PrcgSts/Rjctd/Rsn", "OTHR");
         }
         if let Some(QueuedOutcome { status, is_matched, is_caused_by_counterparty: is_counterpartys }) = outcome.queued
@@ -108,7 +111,7 @@ impl IsoMessage {
                 };
         }
         let status = match (outcome.status, outcome.reason) {
-            // The standard has no status code for a dry run.
+            // Use a proprietary status code, because ISO 20022 has none for a dry run.
             (LineStatus::Understood | LineStatus::Settled, _) => proprietary("DRYR"),
             (LineStatus::Failed, _) if outcome.is_outcome_unknown => reason("PrcgSts/PdgPrcg/Rsn", "OTHR"),
             (_, Some(LineReason::PartyInsufficientFunds)) => pending(by_direction("LACK", "MONY")),

@@ -34,7 +34,7 @@ impl IsoMessage {
         if let Some(code) = &self.copy_code {
             let reason =
                 format!("{} marks this message as a copy for information: send the original message", quoted(code));
-            // Clear the reference, so that the copy cannot affect the original message.
+            // Clear the reference of a message that is marked as a copy, so that it cannot affect the original message.
             (line.reference, line.message, line.due) = (None, None, LineDue::Now);
             line.order = Err(LineFault::new("AppHdr/CpyDplct", reason));
         }
@@ -240,7 +240,7 @@ impl IsoMessage {
         self.names_at(&name_paths)
     }
 
-    /// The id of the safekeeping account or the wallet below a path.
+    /// Returns the id of the safekeeping account or wallet under the element `parent`.
     pub(super) fn account(&self, parent: &str) -> Option<String> {
         ["SfkpgAcct/Id", "BlckChainAdrOrWllt/Id"]
             .iter()
@@ -294,13 +294,13 @@ impl IsoMessage {
         self.elements.iter().any(|element| element.path == path)
     }
 
-    /// The text at a path, unless it is empty.
+    /// Returns the text of the element at `path`, or `None` if the element is missing or empty.
     pub(super) fn text_at(&self, path: &str) -> Option<&str> {
         self.elements.iter().find(|it| it.path == path && !it.text.is_empty()).map(|it| it.text.as_str())
     }
 }
 
-/// Returns the paths of the first party on the sender's side and on the counterparty's side.
+/// Returns the XML paths of the sender's and the counterparty's `Pty1` elements, in that order.
 pub(super) const fn party_paths(delivers: bool) -> [&'static str; 2] {
     let [delivering, receiving] = ["DlvrgSttlmPties/Pty1", "RcvgSttlmPties/Pty1"];
     if delivers { [delivering, receiving] } else { [receiving, delivering] }

@@ -1,4 +1,5 @@
-//! Finds the messages in XML, with their business headers, and flattens each into paths and texts.
+//! Reads ISO 20022 messages and their business headers from XML, and flattens each message into a list of element paths
+//! and values.
 
 use std::io::{ErrorKind, Read};
 use std::sync::Arc;
@@ -17,7 +18,8 @@ pub(super) const INSTRUCTION: &str = "SctiesSttlmTxInstr";
 pub(super) const CANCELLATION: &str = "SctiesTxCxlReq";
 /// The messages that are recognised even outside a `Document`: sese.023, sese.020, sese.030 and sese.038.
 const KNOWN_MESSAGES: [&str; 4] = [INSTRUCTION, CANCELLATION, "SctiesSttlmCondsModReq", "SctiesSttlmTxModReq"];
-/// The largest message, and the largest text or tag between messages, in bytes. An instruction has a few thousand.
+/// The maximum size of a message, and of any text or tag between messages, in bytes. A typical instruction is a few
+/// kilobytes.
 const MESSAGE_BYTES_MAX: usize = 256 * 1024;
 /// The maximum nesting depth of XML elements. An instruction in an envelope reaches about 12.
 const DEPTH_MAX: usize = 64;
@@ -36,11 +38,11 @@ pub(crate) struct IsoMessage {
     pub(super) elements: Vec<IsoElement>,
     /// The business header's `CpyDplct` code, if it marks the message as a copy.
     pub(super) copy_code: Option<String>,
-    /// The first element that is not understood.
+    /// The error for the message's first unknown or unsupported element, if any.
     pub(super) fault: Option<LineFault>,
 }
 
-/// An element or an attribute.
+/// An XML element or attribute of an ISO 20022 message.
 #[derive(Debug)]
 pub(super) struct IsoElement {
     /// The path from the message's root, such as `SttlmAmt/Amt` or `SttlmAmt/Amt/@Ccy`.
@@ -72,7 +74,8 @@ struct OpenElement {
     has_message: bool,
 }
 
-/// An `AppHdr`, which applies to the next message and to all later messages in the same parent element.
+/// An ISO 20022 business application header (`AppHdr`). It applies to the next message and to all later messages in the
+/// same parent element.
 #[derive(Debug)]
 struct BusinessHeader {
     line: u64,
@@ -146,8 +149,8 @@ impl<R: Read> IsoMessages<R> {
         self.seen_elements.reading()
     }
 
-    /// Reads a business header. A duplicate is treated as the original, regardless of `PssblDplct`, because an
-    /// instruction settles at most once.
+    /// Reads a business header. A message marked as a duplicate (`DUPL` or `PssblDplct`) is processed normally, because
+    /// an instruction settles at most once.
     fn read_header(&mut self) -> Result<(), UnreadableFile> {
         let IsoMessage { line, elements, .. } = self.read_message()?;
         if elements.iter().any(|it| KNOWN_MESSAGES.iter().any(|name| it.path.ends_with(name))) {
@@ -190,7 +193,7 @@ impl<R: Read> IsoMessages<R> {
         while self.open_elements.len() >= outside {
             match (self.next_event()?, self.open_elements.last()) {
                 (XmlEvent::Opened { attributes }, Some(opened)) => {
-                    // `AnyBIC` was called `BICOrBEI` before 2019.
+                    // Rename `BICOrBEI`, the element name in schemas before 2019, to the current name `AnyBIC`.
                     let name = if opened.name == "BICOrBEI" { "AnyBIC" } else { &opened.name };
                     let path =
                         ancestors.last().map_or_else(|| name.to_owned(), |at| format!("{}/{name}", elements[*at].path));
@@ -217,7 +220,8 @@ impl<R: Read> IsoMessages<R> {
             }
         }
         elements.iter_mut().for_each(|element| element.text = element.text.trim().to_owned());
-        // In early schema versions, `HldInd` holds the indicator directly, without an `Ind` child.
+        // Move a hold indicator into an `Ind` child element, because early schema versions put the value directly in
+        // `HldInd`.
         if let Some(at) = elements.iter().position(|it| it.path == "SttlmParams/HldInd" && !it.text.is_empty()) {
             let (path, text) = ("SttlmParams/HldInd/Ind".to_owned(), std::mem::take(&mut elements[at].text));
             elements.insert(at + 1, IsoElement { path, depth: 2, text, has_foreign_namespace: false });
@@ -267,7 +271,7 @@ impl<R: Read> IsoMessages<R> {
     }
 }
 
-/// Early versions of sese.020 have no `Id` around the account owner's name.
+/// Wraps the account owner's name in an `Id` element, which early versions of sese.020 omit.
 fn add_owner_id(elements: &mut Vec<IsoElement>) {
     let is_bare =
         |it: &IsoElement| ["AcctOwnr/AnyBIC", "AcctOwnr/PrtryId"].iter().any(|path| it.path.starts_with(path));
@@ -282,7 +286,8 @@ fn add_owner_id(elements: &mut Vec<IsoElement>) {
     );
 }
 
-/// Whether the innermost element is a message. An envelope may be called `Document`, too.
+/// Returns whether the innermost open element is the root of a message. A parent named `Document` is not sufficient,
+/// because an envelope may also use that name.
 fn begins_message(open_elements: &[OpenElement]) -> bool {
     match open_elements {
         [.., element] if KNOWN_MESSAGES.contains(&element.name.as_str()) => true,

@@ -1,4 +1,4 @@
-//! Checks that every element of an ISO 20022 message is in the schema, and that its treatment allows it.
+//! Checks that every element of an ISO 20022 message is defined in the schema and is supported by this ledger.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ impl SeenElements {
             _ => return Ok(()),
         };
         let seen = self.0.entry(schema).or_default();
-        // The enclosing groups of the current element, each with the children seen so far.
+        // For each ancestor of the current element, track its allowed children and the children seen so far.
         let mut open_groups: Vec<(&str, Vec<&str>)> = vec![(members_of(root), Vec::new())];
         for element in elements {
             let fault = |reason: &str| LineFault::new(&element.path, reason);

@@ -8,7 +8,7 @@ use super::advice::{
 use crate::currency;
 use crate::statement::{WrittenAccount, WrittenHead, WrittenMovement, WrittenStatement};
 
-/// The lengths of the schemas' `Max70Text` and `Max140Text`.
+/// The maximum length of a name, in characters (ISO 20022 type `Max70Text`).
 const NAME_CHARACTERS_MAX: usize = 70;
 const DESCRIPTION_CHARACTERS_MAX: usize = 140;
 
@@ -47,8 +47,8 @@ impl WrittenStatement {
         Ok(self.document("002.001.11", "SctiesBalCtdyRpt", &period, &balances))
     }
 
-    /// Writes the movements as a semt.017 message. Only movements that change a total are included, which excludes
-    /// locks. Assets without such a movement are omitted.
+    /// Writes the movements as a semt.017 message. Movements that only lock or unlock funds are omitted, because they
+    /// do not change the total balance. Assets with no other movements are omitted too.
     ///
     /// # Errors
     /// Fails if a number has more digits than ISO 20022 allows.
@@ -89,8 +89,8 @@ impl WrittenStatement {
         Ok(self.document("017.001.12", "SctiesTxPstngRpt", &period, &instruments))
     }
 
-    /// Wraps `items` in a semt document. The remarks and the signed head are written as XML comments, because the
-    /// standard has no element for remarks, nor for a head in a statement without items.
+    /// Wraps `items` in an ISO 20022 statement (semt) document. The remarks and the signed ledger head are written as
+    /// XML comments, because the standard has no suitable statement-level element.
     fn document(&self, version: &str, root: &str, period: &str, items: &str) -> String {
         let WrittenHead { batch, time, hash, canonical } = &self.head;
         let head = format!("It holds for the head of batch {batch} at {time}: hash {hash} signed {canonical}");
@@ -121,7 +121,8 @@ impl WrittenStatement {
         )
     }
 
-    /// Returns the signed head as a supplementary data element, which is attached to the first item.
+    /// Returns the signed ledger head as a supplementary data (`SplmtryData`) element. The caller attaches it to the
+    /// statement's first balance or posting.
     fn supplementary_data(&self) -> String {
         let WrittenHead { batch, hash, canonical, .. } = &self.head;
         let head = format!("<Batch>{batch}</Batch><Hash>{hash}</Hash><Canonical>{canonical}</Canonical>");
@@ -145,7 +146,7 @@ fn instrument_id_element(account: &WrittenAccount) -> String {
 
 fn posting(account: &WrittenAccount, movement: &WrittenMovement) -> Result<String, TooManyDigits> {
     let (direction, cash) = if movement.change.total.starts_with('-') { ("DELI", "CRDT") } else { ("RECE", "DBIT") };
-    // The cash leg is also reported in a separate posting.
+    // Report a securities movement as against payment if its other leg is cash. The cash leg also gets its own posting.
     let payment = movement.other_leg.as_ref().filter(|(symbol, amount)| {
         currency::is_currency_code(symbol)
             && !currency::is_currency_code(&account.symbol)
@@ -155,8 +156,8 @@ fn posting(account: &WrittenAccount, movement: &WrittenMovement) -> Result<Strin
         wrap_in_path("PstngAmt", &format!("<Amt Ccy=\"{currency}\">{amount}</Amt><CdtDbt>{cash}</CdtDbt>"))
     };
     let code = [("swap", "TRAD"), ("issue", "ISSU")].into_iter().find(|(kind, _)| *kind == movement.kind);
-    // A transaction id is too long for the standard's id elements, and a reference may be too, so they go in the
-    // details.
+    // Write the identifiers in the additional details. A transaction id is too long for the standard's id elements, and
+    // a reference may also be too long.
     let identifiers = [
         ("transaction", &movement.transaction),
         ("reference", &movement.reference),

@@ -27,8 +27,8 @@ const SUB_BALANCE_REFUSAL: &str = "specifies a sub-balance, but this ledger sett
 const PROPRIETARY_CODE_REFUSAL: &str =
     "is a proprietary code with an unknown meaning: use a standard code, or remove it";
 
-/// A table of path patterns and their treatments. `*` matches the start of an element name, or the whole name. The
-/// first pattern that matches an element or one of its ancestors applies.
+/// A table that maps XML path patterns to whether the element is read, ignored or refused. `*` matches any prefix of an
+/// element name, including the whole name. The first pattern that matches an element or one of its ancestors applies.
 pub(super) type Treatments = &'static [(&'static str, ElementTreatment)];
 
 pub(super) const INSTRUCTION_TREATMENTS: Treatments = &[
@@ -44,7 +44,7 @@ pub(super) const INSTRUCTION_TREATMENTS: Treatments = &[
         "SttlmTpAndAddtlParams TradDtls/TradId TradDtls/CollTxId *SttlmPties/*/PrcgId",
         Ignored("a reference in another system"),
     ),
-    // Linked instructions.
+    // Elements that link the instruction to other instructions.
     ("NbCounts/TtlNb/TtlOfLkdInstrs", Read("number of linked instructions")),
     (
         "Lnkgs/PrcgPos/Cd",
@@ -52,7 +52,7 @@ pub(super) const INSTRUCTION_TREATMENTS: Treatments = &[
     ),
     ("Lnkgs/PrcgPos Lnkgs/LkdQty", Refused(LINKED_REFUSAL)),
     ("NbCounts Lnkgs", Ignored("a link for information")),
-    // Trade details.
+    // Elements that describe the trade and its settlement date.
     ("TradDtls/SttlmDt/Dt", Read("settlement date")),
     (
         "TradDtls/SttlmDt/DtCd",
@@ -67,7 +67,7 @@ pub(super) const INSTRUCTION_TREATMENTS: Treatments = &[
     ("TradDtls/MtchgSts TradDtls/AffirmSts", Ignored("both sides must instruct regardless")),
     ("TradDtls/SttlmInstrPrcgAddtlDtls", Ignored("a remark")),
     ("TradDtls", Ignored("describes how the trade was made")),
-    // The security and its quantity.
+    // Elements that identify the security and its quantity.
     ("FinInstrmId/ISIN FinInstrmId/OthrId/Id", Read("security")),
     ("FinInstrmId/OthrId/Sfx", Refused("may identify a different security: write the whole symbol in Id")),
     ("FinInstrmId FinInstrmAttrbts", Ignored("describes the security")),
@@ -76,7 +76,7 @@ pub(super) const INSTRUCTION_TREATMENTS: Treatments = &[
     }),
     ("QtyAndAcctDtls/SttlmQty", Read("quantity")),
     ("QtyAndAcctDtls/DnmtnChc QtyAndAcctDtls/QtyBrkdwn", Ignored("all units of an asset are fungible")),
-    // parties and accounts
+    // Elements that identify the parties and their accounts.
     (
         "QtyAndAcctDtls/AcctOwnr/Id/AnyBIC QtyAndAcctDtls/AcctOwnr/Id/PrtryId/Id QtyAndAcctDtls/AcctOwnr/LEI \
          *SttlmPties/Pty1/Id/AnyBIC *SttlmPties/Pty1/Id/PrtryId/Id *SttlmPties/Pty1/Id/NmAndAdr/Nm *SttlmPties/Pty1/LEI",
@@ -104,7 +104,7 @@ pub(super) const INSTRUCTION_TREATMENTS: Treatments = &[
         "StgSttlmInstrDtls",
         Refused("relies on standing settlement instructions, which are not supported: specify the parties"),
     ),
-    // Settlement parameters.
+    // Elements that specify settlement parameters, such as a hold.
     ("SttlmParams/HldInd/Ind", Read("hold")),
     ("SttlmParams/HldInd/Rsn", Ignored("the reason does not affect the hold")),
     ("SttlmParams/Prty", Ignored("instructions settle as soon as they can")),
@@ -154,7 +154,7 @@ pub(super) const INSTRUCTION_TREATMENTS: Treatments = &[
     ),
     ("SttlmParams/CshClrSys SttlmParams/SctiesRTGS", Ignored("both legs settle gross, and together")),
     ("SttlmParams", Ignored("is for registers, taxes or reports")),
-    // Cash amounts.
+    // Elements that specify cash amounts.
     ("SttlmAmt/Amt", Read("amount")),
     ("SttlmAmt/CdtDbtInd", Read("direction of the cash")),
     ("SttlmAmt/ValDt", Read("settlement date")),
@@ -204,7 +204,7 @@ pub(super) const CANCELLATION_TREATMENTS: Treatments = &[
     ("SplmtryData", Refused("is an extension with an unknown meaning: remove it")),
 ];
 
-/// Returns the treatment of the element at `path`.
+/// Returns whether the element at `path` is read, ignored or refused. An element that matches no pattern is refused.
 pub(super) fn for_path(table: Treatments, path: &str) -> ElementTreatment {
     let matches_path = |pattern: &str| {
         let mut names = path.split('/');

@@ -31,7 +31,7 @@ const SETTLEMENT_HEADINGS: WordList = WordList("settl* sett payment cash *abrech
 const OTHER_CURRENCY_HEADINGS: WordList = WordList("price fee commission base report* *kurs prix precio");
 const ONE: Decimal = Decimal::from_integer(1);
 
-/// Why a value raises a question, and the meanings that its column may have.
+/// An ambiguity in a cell's value, as `(explanation, column meanings to offer the user as choices)`.
 pub(super) type Ambiguity = (&'static str, &'static [&'static str]);
 
 pub(super) const LATER_SETTLEMENT_DATE: Ambiguity = ("may be a later settlement date", &["settlement_date"]);
@@ -64,7 +64,8 @@ const OTHER_PRICE: Ambiguity = ("is not the price that would settle", &["price"]
 const OTHER_DIRECTION: Ambiguity = ("may mean the opposite direction", &["debit_credit", "side"]);
 const POSSIBLE_CHARGE: Ambiguity =
     ("may not be part of the amount that would settle", &["charge", "added_amount", "deducted_amount"]);
-/// The ambiguity for accrued interest. Unlike a charge, interest is always paid by the buyer to the seller.
+/// The ambiguity reported for a column that may contain accrued interest. The user cannot choose to read the column as
+/// a `charge` borne by the row's party, because the buyer always pays the interest to the seller.
 const POSSIBLE_ACCRUED_INTEREST: Ambiguity = (POSSIBLE_CHARGE.0, &["added_amount", "deducted_amount"]);
 const POSSIBLE_SCALE: Ambiguity = ("may change what the numbers of the row mean", &[]);
 const POSSIBLE_PRICE_FACTOR: Ambiguity = (POSSIBLE_SCALE.0, &["price_factor"]);
@@ -162,8 +163,8 @@ impl RowFacts<'_> {
                 })
             }
             ColumnTopic::BondTerm => None,
-            // A `book` column usually names a trading book. Treat it as the owner only if the value looks like an
-            // account name.
+            // Treat a `book` column as the row's owning party only if the value looks like an account name, because the
+            // column usually names a trading book.
             ColumnTopic::Unknown if normalised_key(heading) == "book" && OWNER_WORDS.occurs_in(value) => {
                 self.owner_ambiguity(value)
             }
@@ -182,7 +183,8 @@ impl RowFacts<'_> {
         }
     }
 
-    /// Checks a value by its content alone, for a column whose heading gives no hint.
+    /// Returns the reason why a value could change its row's meaning, based only on the value's content. Used for a
+    /// column whose heading gives no hint.
     fn value_ambiguity(&self, index: usize, value: &str) -> Option<Ambiguity> {
         if value.starts_with('#') && number::describe_corruption(value).is_some() {
             Some(SPREADSHEET_ERROR)
@@ -205,8 +207,8 @@ impl RowFacts<'_> {
         }
     }
 
-    /// Whether a cell indicates that the amount is in minor units such as cents, in a row without a price to confirm
-    /// the amount.
+    /// Returns whether a cell indicates that the amount is in minor units, such as cents. Returns `false` if the row
+    /// has a price, because the price confirms the amount.
     fn indicates_minor_units(&self, heading: &str, value: &str) -> bool {
         let is_decimals = || WordList("decimal* exponent").occurs_in(heading) && !number::is_zero(value);
         self.figures.as_ref().is_some_and(|row| row.price.is_none())
@@ -225,7 +227,7 @@ impl RowFacts<'_> {
             self.layout.shape() == RowShape::Trades && !WordList("cash pay*").occurs_in(&self.layout.header[index]);
         let is_side = |word: &&String| word.len() > 2 && *word != "dvp";
         match key.as_str() {
-            // DVP usually names the settlement method, not the direction.
+            // Infer no direction from `DVP`, which usually only means delivery versus payment.
             "h" | "dvp" => None,
             "deli" | "deliver" if refers_to_securities => Some(false),
             "rece" | "receive" if refers_to_securities => Some(true),
@@ -250,7 +252,8 @@ impl RowFacts<'_> {
         }
     }
 
-    /// Checks a value in a numeric column. A non-numeric value is checked like a value in an unknown column.
+    /// Returns `ambiguity` if a non-zero number in an unmapped column fails the `is_harmless` test. A non-numeric value
+    /// is checked by its content, as in an unknown column.
     fn number_ambiguity(
         &self,
         index: usize,
@@ -277,7 +280,8 @@ impl RowFacts<'_> {
         let is_gross =
             |row: &RowFigures<'_>, it: &NumericCell<'_>| it.possible_values.iter().any(|number| row.is_gross(*number));
         match ColumnHeading::recognise(index, name) {
-            // A notional amount may be equal to the quantity.
+            // Accept a gross amount that is consistent with the row's cash amount, or a notional amount that equals the
+            // quantity.
             _ if column.topic == ColumnTopic::Gross => self.number_ambiguity(index, value, OTHER_AMOUNT, |row, it| {
                 is_gross(row, it) || (!row.is_cash_computed && row.quantity.is_some_and(|quantity| it.equals(quantity)))
             }),
@@ -342,7 +346,8 @@ impl RowFacts<'_> {
 
     fn currency_ambiguity(&self, heading: &str, value: &str) -> Option<Ambiguity> {
         let Some((figures, cash)) = self.figures.as_ref().zip(self.cash) else {
-            // The row may be invalid only because this column is not mapped as its currency.
+            // Check the currency even though the row has no usable cash amount, because this unmapped currency column
+            // may be the reason why the row is invalid.
             let has_other =
                 self.amounts.is_empty() && (self.layout.has_column(Currency) || self.layout.has_column(Deliver));
             let matches_row = self.amounts.iter().any(|amount| currency::can_denote(value, &amount.asset));
@@ -365,16 +370,17 @@ impl RowFacts<'_> {
         )
     }
 
-    /// Whether a value in a recognised but unused column agrees with the columns that are read.
+    /// Returns whether a value agrees with the rest of its row. The value comes from a column whose heading is
+    /// recognised but which is not read.
     fn agrees_with_row(&self, known: TableColumn, heading: &str, value: &str) -> bool {
         let [own, other] = [0, 1].map(|index| self.parties.get(index).is_some_and(|it| self.is_same_party(it, value)));
         let primary_value = self.layout.columns_of_kind(known).next().and_then(|heading| self.row.value(heading.index));
         let names_both = self.layout.names_both_sides();
-        // A party's full name may appear next to its code.
+        // Accept an unknown value in a name column, because files often give a party's full name next to its code.
         let is_spelled_out = || self.resolve_party(value).is_none() && normalised_key(heading).ends_with("name");
         match known {
             _ if self.parties.is_empty() || is_dash(value) || primary_value == Some(value) => true,
-            // Files often have row ids and ticket numbers in addition to their references.
+            // Allow an `id` or `ticket` column to differ from the reference, because files often contain both.
             Reference => matches!(&*normalised_key(heading), "id" | "ticket"),
             TradeDate => self.is_later_date(value) != Some(true),
             Party | Counterparty if names_both => own || other,

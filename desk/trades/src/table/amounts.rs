@@ -71,7 +71,7 @@ impl<'a> RowReader<'a> {
                 _ => return Err(value.fault("reduces the amount to zero or less")),
             };
             let sum = sum.ok_or_else(|| value.fault(TOO_MANY_DIGITS_MESSAGE))?.to_string();
-            // The decimal point shows that the amount is not in minor units.
+            // Keep a decimal point if either operand had one, so that the result is not mistaken for minor units.
             let needs_decimal_point = (cash.number.contains('.') || charge.contains('.')) && !sum.contains('.');
             cash.number = if needs_decimal_point { sum + ".0" } else { sum };
         }
@@ -115,7 +115,7 @@ impl<'a> RowReader<'a> {
         if let Some(corruption) = number::describe_corruption(value.text) {
             return Err(value.fault(corruption));
         }
-        // In Switzerland, 5.- means 5.00.
+        // Replace trailing dashes with zeros, because the Swiss notation `5.-` means `5.00`.
         let with_zeros = [".--", ",--", ".-", ".–", ",-", ",–"]
             .iter()
             .find_map(|end| Some(format!("{}{}00", value.text.strip_suffix(end)?, &end[..1])));
@@ -160,7 +160,8 @@ impl<'a> RowReader<'a> {
         {
             return Err(asset.fault(corruption));
         }
-        // only a settlement amount is known to be in the settlement currency
+        // The settlement currency column overrides other currency columns only if the amount's heading also says
+        // "settlement".
         let mentions_settlement = |heading: &ColumnHeading| normalised_key(&heading.name).contains("settlement");
         let is_overridden = |other: &ColumnHeading| {
             mentions_settlement(heading)
@@ -177,7 +178,7 @@ impl<'a> RowReader<'a> {
             candidates.chain(others.filter_map(|other| self.row.value(other.index))).map(currency::code_for_sign);
         let in_whole_units = |name| match currency::code_for_subunit(name) {
             Some(whole) if heading.form == ValueForm::Hundredths => Ok(whole),
-            // GBX usually means pence, but may also be the name of a known asset.
+            // Refuse a subunit code such as `GBX` (pence), unless it is the symbol of a known asset.
             Some(_) if name != name.to_ascii_uppercase() || self.resolve_asset(name).is_none() => {
                 Err(self.hundredths_fault(heading, value, name))
             }
@@ -199,8 +200,8 @@ impl<'a> RowReader<'a> {
         }
     }
 
-    /// Returns the first known name in the row's security columns, or else the first name. Fails if two names identify
-    /// different assets.
+    /// Chooses the cell that identifies the row's security: the first security column with a name in the address book,
+    /// or else the first non-empty security column. Fails if two columns identify different assets.
     pub(super) fn security(&self) -> Result<Option<(&'a ColumnHeading, LocatedValue<'a>)>, LineFault> {
         let candidates =
             self.layout.columns_of_kind(Security).filter_map(|heading| Some((heading, self.cell_under(heading)?)));
@@ -217,7 +218,7 @@ impl<'a> RowReader<'a> {
         let in_column = |key: &str| {
             candidates.iter().find(|(heading, _)| normalised_key(&heading.name) == key).map(|(_, value)| *value)
         };
-        // an ISIN of the United States contains the CUSIP
+        // A US ISIN contains the CUSIP, so report a conflict if this ISIN does not.
         if let Some((isin, cusip)) = in_column("isin").zip(in_column("cusip"))
             && (isin.text.starts_with("US") && cusip.text.len() == 9 && !isin.text.contains(cusip.text))
         {

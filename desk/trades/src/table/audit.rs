@@ -1,5 +1,5 @@
-//! Raises a question about a column if one of its values could change the effect of a row. Cancelled and held rows are
-//! skipped.
+//! Finds columns whose values could change how a row settles, and asks the user what those columns mean. Cancelled and
+//! held rows are skipped.
 
 use super::ambiguity::{DUPLICATE_COLUMN_DIFFERS, LATER_SETTLEMENT_DATE, OTHER_NUMBER};
 use super::columns::TableColumn::{Price, Security, SettlementDate, TradeDate};
@@ -15,15 +15,17 @@ use crate::decimal::Decimal;
 use crate::fault::quoted;
 use crate::line::LineDue;
 
-/// The maximum number of questions raised at a time. Any others are raised after these are resolved.
+/// The maximum number of ambiguous columns reported to the user at a time. The rest are reported once these are
+/// resolved.
 const QUESTIONS_MAX: usize = 100;
-/// A column of integers that is within this percentage of the cash amount in every row is treated as amounts, not
-/// codes.
+/// The tolerance, in per cent, for detecting an unlabelled amount column. Integers that are within this tolerance of
+/// the cash amount in every row are treated as amounts instead of codes.
 const CASH_PROXIMITY_PERCENT: u128 = 25;
 const PRICE_MEANINGS: &[&str] = &["price_in_percent", "price_per_unit", "price_in_hundredths"];
 
 impl TableLayout {
-    /// Whether the table has any column that [`ColumnAudit`] needs to check.
+    /// Returns whether the table has columns whose values [`ColumnAudit`] must check for ambiguities, such as unmapped
+    /// columns or a price.
     pub(super) fn needs_audit(&self) -> bool {
         !self.unmapped.is_empty()
             || self.has_column(Price)
@@ -32,15 +34,17 @@ impl TableLayout {
     }
 }
 
-/// Checks every line of a table, and records the first question about each column.
+/// Checks every data row of a table for ambiguous values, and records at most one question for the user per column.
 pub(super) struct ColumnAudit<'a> {
     layout: &'a TableLayout,
     bond_columns: Vec<usize>,
-    /// The question about the first price without a unit. It is raised only if another row's price is a percentage.
+    /// The column index and the question for the user about the first price without a unit. The question is asked only
+    /// if another row's price is a percentage.
     unitless_price_question: Option<(usize, FileQuestion)>,
     shows_percentage: bool,
-    /// The unknown columns whose numbers have been close to the cash amount in every row so far. A column gets a
-    /// question as soon as one of its numbers differs from the cash amount.
+    /// The unmapped columns that may contain amounts, because their numbers were close to the cash amount in every row
+    /// so far. Each entry is `(column index, question for the user)`. The question is `None` until a number differs
+    /// from the cash amount.
     near_cash_columns: Vec<(usize, Option<FileQuestion>)>,
     questions: Vec<(usize, FileQuestion)>,
 }
@@ -166,8 +170,8 @@ impl<'a> ColumnAudit<'a> {
 }
 
 impl TableLayout {
-    /// Builds a question about column `index` that offers `meanings` as choices. Except for a price, `ignore` is added
-    /// as the last choice if it is not already listed.
+    /// Builds a question that asks the user what column `index` means, with `meanings` as the choices. Adds `ignore` as
+    /// the last choice, unless it is already listed or the question is about a price's unit.
     pub(super) fn question(&self, row: &TableRow, index: usize, reason: &str, meanings: &[&str]) -> FileQuestion {
         let value = row.value(index).unwrap_or_default();
         let ignore = (meanings != PRICE_MEANINGS && !meanings.contains(&"ignore")).then_some("ignore");

@@ -23,11 +23,12 @@ const BOND_WORDS: WordList = WordList(
 /// Codes that indicate a bond only if they are the whole value of a cell.
 const BOND_CODES: WordList = WordList("corp corporate fi gov government sovereign muni municipal debt bill abs mbs");
 const HUNDREDTHS_WORDS: WordList = WordList("pct prct percent* per100 prozent* pence cents gbx");
-/// By how much accrued interest and charges may change an amount, in per cent.
+/// The maximum percentage by which accrued interest and charges are assumed to change an amount.
 const ACCRUED_PERCENT_MAX: u128 = 10;
 
 impl TableLayout {
-    /// Returns the columns whose headings apply only to bonds, including columns that a mapping reads or ignores.
+    /// Returns the indices of the columns with bond-specific headings, such as `Coupon` or `Maturity`, whether or not
+    /// the columns are read.
     pub(super) fn bond_columns(&self) -> Vec<usize> {
         let is_bond_heading = |name: &str| BOND_HEADINGS.occurs_in(name) && !normalised_key(name).contains("dividend");
         (0..self.header.len()).filter(|index| is_bond_heading(&self.header[*index])).collect()

@@ -28,8 +28,8 @@ impl TableLayout {
         for (index, (cell, kind)) in row.cells.iter_mut().zip(&mut row.kinds).enumerate() {
             let column = self.heading_at(index).map(|heading| heading.column);
             let has_numbers = column.is_some_and(|column| column.has_numbers());
-            // Only numeric columns use the displayed text. A reference uses the stored text, under which it may already
-            // have settled.
+            // Use the displayed text only in numeric columns. A reference must keep its stored text, because the row
+            // may already have settled under that text.
             if let Some(CellKind::FormattedText { shown }) = kind
                 && has_numbers
                 && row.line > self.header_line
@@ -38,8 +38,8 @@ impl TableLayout {
             }
             let Some(CellKind::Number { shown, label, local_currency }) = kind else { continue };
             if has_numbers {
-                // If `number_cells` is not set, leave the displayed value in the cell kind so that the survey can ask
-                // about it.
+                // Use the displayed number instead of the stored number if the `number_cells` option says so. If the
+                // option is not set, keep both, so that the user can later be asked which to use.
                 if let Some((NumberCells::Shown, Some(shown))) = self.mapping.number_cells.map(|it| (it, shown.take()))
                 {
                     *cell = shown;

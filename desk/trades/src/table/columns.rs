@@ -1,4 +1,5 @@
-//! The known kinds of column, their standard headings, and the meanings that a mapping can assign to other columns.
+//! Defines the kinds of column in a trade file, their standard headings, and the meanings that a user can assign to
+//! columns with other headings.
 
 use std::str::FromStr;
 
@@ -30,16 +31,19 @@ pub(crate) enum TableColumn {
     ExpiresIn,
     CounterpartyReference,
     Terms,
-    /// `Status`, `Hold`, `Cancelled` and `DebitCredit` can only prevent a row from settling.
+    /// The row's status, such as `confirmed`. Like `Hold`, `Cancelled` and `DebitCredit`, this column can prevent
+    /// settlement but never changes the amounts or parties.
     Status,
     Hold,
     Cancelled,
     DebitCredit,
-    /// `Added`, `Deducted` and `Factor` adjust the cash amount. Only a mapping can assign these meanings.
+    /// An amount that is added to the cash amount. This kind has no standard heading, so the user must assign it in a
+    /// column mapping. The same applies to `DeductedAmount` and `PriceFactor`.
     Added,
     Deducted,
     Factor,
-    /// `Priority` and `LastDay` apply to queued lines. Their headings are recognised only in queued files.
+    /// The funding priority of a queued line. The headings for this column and for `LastDay` are recognised only in
+    /// queued files.
     Priority,
     LastDay,
 }
@@ -69,9 +73,9 @@ pub struct ColumnMeaning {
     pub(super) read_as: Option<(TableColumn, ValueForm)>,
 }
 
-/// Each kind of column with the name of its meaning and its headings, normalised by [`normalised_key`]. If a header has
-/// several headings of one kind, the heading listed first takes precedence. New reference headings must therefore be
-/// added at the end.
+/// The known columns, as `(kind, name in mappings, standard headings)`. The headings are normalised by
+/// [`normalised_key`]. If a file has several headings of one kind, the heading listed first is used. Add new reference
+/// headings at the end, so that existing files keep their references.
 const KNOWN_COLUMNS: [(TableColumn, &str, &str); 30] = [
     (
         TableColumn::Reference,
@@ -200,8 +204,8 @@ impl TableColumn {
         KNOWN_COLUMNS.iter().find(|(column, ..)| *column == self).map_or("", |(_, name, _)| name)
     }
 
-    /// Whether every column of this kind is read. For other kinds, only one column is read and any duplicates must
-    /// agree with it.
+    /// Returns whether several columns of this kind can be read from one table. If not, only one column is read, and
+    /// its duplicates must agree with it.
     pub(super) const fn may_repeat(self) -> bool {
         use TableColumn::{Added, Cancelled, Currency, Deducted, Factor, Hold, Security, Status};
         matches!(self, Security | Currency | Status | Hold | Cancelled | Added | Deducted | Factor)
@@ -221,7 +225,7 @@ impl ColumnMeaning {
         read.chain([Self { name: "ignore", read_as: None }])
     }
 
-    /// The names of all meanings.
+    /// Returns the names of all column meanings that a mapping can assign.
     pub fn names() -> impl Iterator<Item = &'static str> {
         Self::all().map(Self::name)
     }
@@ -249,13 +253,13 @@ impl FromStr for ColumnMeaning {
 pub(crate) struct ColumnHeading {
     pub(crate) column: TableColumn,
     pub(crate) form: ValueForm,
-    /// The heading's precedence among columns of the same kind. Lower is more specific, and 0 means assigned by a
-    /// mapping.
+    /// The heading's precedence among columns of the same kind. The lowest rank wins, and rank 0 means that the user
+    /// assigned the column's meaning explicitly.
     pub(crate) rank: usize,
     pub(crate) index: usize,
     /// The heading as written in the file.
     pub(crate) name: String,
-    /// The currency in `Amount (USD)`, or the sign in `Price %`.
+    /// The unit given in the heading, such as `USD` in `Amount (USD)` or `%` in `Price %`.
     pub(crate) unit: Option<String>,
 }
 

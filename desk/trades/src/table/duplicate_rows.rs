@@ -20,10 +20,10 @@ const COMPARED_COLUMNS_MAX: usize = 6;
 
 #[derive(Clone, Copy, Default)]
 struct SeenRow {
-    /// The hash of the cells that define the row's order.
+    /// The hash of the row's mapped cells, except its trade date, settlement date and status.
     order_hash: u64,
     line: u64,
-    /// The hash of each compared cell, or 0 if it is empty.
+    /// The hash of each date or id cell that could distinguish otherwise identical rows, or 0 for an empty cell.
     cell_hashes: [u16; COMPARED_COLUMNS_MAX],
 }
 
@@ -49,7 +49,8 @@ impl<'a> DuplicateRows<'a> {
             .chain(layout.columns_of_kind(TradeDate))
             .map(|heading| heading.index);
         let ids = layout.unmapped.iter().filter(is_id).map(|column| column.index);
-        // A second reference column distinguishes rows even if the mapping ignores it.
+        // Also compare any ignored reference column, because different values in it still show that two rows are
+        // distinct.
         let recognised =
             layout.header.iter().enumerate().filter_map(|(index, name)| ColumnHeading::recognise(index, name));
         let is_ignored = |index: &usize| layout.heading_at(*index).is_none() && !layout.is_unmapped(*index);

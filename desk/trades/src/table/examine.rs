@@ -1,4 +1,5 @@
-//! Reviews a table: chooses the mapping and the sheet, finds the header, and then checks every row.
+//! The initial scan of a CSV file or workbook. It chooses the column mapping and the sheet, finds the header, and then
+//! checks every row.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Seek, SeekFrom};
@@ -21,11 +22,13 @@ use crate::review::{FileQuestions, FileReview, ReviewFault};
 use crate::text::TextFormat;
 use crate::workbook::{MergedCells, UnpackedSheet};
 
-/// The maximum number of choices that a question about a missing column offers.
+/// The maximum number of choices offered to the user when a required column is missing.
 const CHOICES_MAX: usize = 60;
-/// A choice is not offered if it would require ignoring more than this number of columns.
+/// The maximum number of existing columns that would have to be ignored if the user accepted a suggested column
+/// meaning. A suggestion above this limit is not offered.
 const REPLACED_COLUMNS_MAX: usize = 16;
-/// A sheet with at least this many known headings may contain trades even if a required column is missing.
+/// The minimum number of recognised headings that makes a sheet a candidate for containing trades, even if a required
+/// column is missing.
 const KNOWN_HEADINGS_MIN: usize = 3;
 
 /// The mapping settings in effect for a file, and the name of the saved mapping that contributed to them.
@@ -201,8 +204,8 @@ fn review_table(
     if lines == 0 {
         return Err(UnreadableFile::Content("the file has no row below its header".to_owned()).into());
     }
-    // The audit needs a second scan, because the last row may determine how the first row's numbers and dates are
-    // parsed.
+    // Check for ambiguous columns in a second scan, because the decimal mark and date order may not be known until the
+    // last row.
     let mut audit = ColumnAudit::new(&layout);
     let mut rows = layout.rows(&mut source, &form)?;
     while let Some(row) = if layout.needs_audit() { layout.next_row(&mut rows)? } else { None } {
@@ -223,7 +226,7 @@ fn review_table(
 }
 
 fn ends_with_line_end(source: &mut (impl Read + Seek)) -> Result<bool, UnreadableFile> {
-    // Two bytes are enough for one UTF-16 code unit.
+    // Read the last two bytes, so that a UTF-16 line ending is also found.
     let mut end = [0; 2];
     source.seek(SeekFrom::End(-2))?;
     source.read_exact(&mut end)?;
@@ -235,8 +238,8 @@ fn question_fault(question: FileQuestion, reading: Option<&ReadingReport>) -> Re
 }
 
 impl ChosenMapping {
-    /// Checks that the mapping fits the table. A column that the mapping ignores may be missing, unless all of the
-    /// mapping's columns are missing.
+    /// Checks that every column in the mapping exists in the table. Columns that the mapping only ignores may be
+    /// absent, as long as at least one of the mapping's columns exists.
     fn check_matches_layout(&self, layout: &TableLayout) -> Result<(), ReviewFault> {
         let keys: BTreeSet<String> =
             layout.header.iter().map(|cell| normalised_key(cell)).chain(layout.keys.clone()).collect();
@@ -253,7 +256,7 @@ impl ChosenMapping {
                 missing.join(", ")
             )));
         }
-        // A meaning that the mapping assigns is never silently ignored.
+        // Fail if the mapping assigns a meaning to a column that is not read, instead of silently ignoring the column.
         let mapped: BTreeSet<String> = columns.keys().map(|heading| normalised_key(heading)).collect();
         let unused = layout.unmapped.iter().find(|column| mapped.contains(&layout.keys[column.index]));
         match unused.map(|column| quoted(&layout.column_label(column.index))) {
@@ -272,7 +275,7 @@ impl ChosenMapping {
 }
 
 impl TableLayout {
-    /// Fails if a required column is missing. The resulting question offers the unrecognised columns as candidates.
+    /// Fails if a required column is missing. The error asks the user to choose it from the unrecognised columns.
     fn check_required_columns(&self, reading: &ReadingReport) -> Result<(), ReviewFault> {
         let Some((missing, meanings)) = self.missing_column() else { return Ok(()) };
         let subject = format!("line {}: the header has no column {missing}", self.header_line);
@@ -286,7 +289,8 @@ impl TableLayout {
                 format!("{} is the {}", quoted(&self.column_label(index)), meaning.replace('_', " ")),
             )
         });
-        // payments that have a direction look like trades
+        // If the file otherwise looks like payments, offer to read its buy/sell column as a debit/credit indicator,
+        // because that column makes it look like a trade file.
         let is_payment = ![Quantity, Security, Price].into_iter().any(|column| self.has_column(column));
         let direction = self.columns_of_kind(Side).filter(|_| is_payment).map(|side| {
             (
@@ -304,8 +308,9 @@ impl TableLayout {
         })
     }
 
-    /// Returns the `columns` value that assigns `meaning` to column `index` in place of its current column, with a
-    /// description. Returns `None` if this kind of row does not use the meaning.
+    /// Builds the choice "read column `index` as `meaning`" for the user, as a `columns` option value and a
+    /// description. The choice also ignores any column that it replaces. Returns `None` if the meaning cannot be
+    /// applied to this table.
     pub(super) fn choice_for_meaning(&self, index: usize, meaning: &str) -> Option<(String, String)> {
         let (column, _) = meaning.parse::<ColumnMeaning>().ok()?.read_as?;
         let (mut option_value, mut description) =
@@ -330,7 +335,7 @@ impl TableLayout {
         let mut read: Vec<_> = self.read_columns.iter().collect();
         read.sort_by_key(|heading| heading.index);
         let results = self.existing_result_columns();
-        // empty headings at the end are padding
+        // Leave trailing empty headings out of the report, because they are only padding.
         let width = self.header.iter().rposition(|cell| !cell_value(cell).is_empty()).map_or(0, |last| last + 1);
         let input_columns = (0..width).filter(|index| !results.contains(index));
         let not_read = input_columns.clone().filter(|index| self.heading_at(*index).is_none());

@@ -1,4 +1,5 @@
-//! The facts derived from a row's mapped columns, against which the unmapped columns are compared.
+//! Collects the parties, amounts and due date of a parsed row, so that values in unmapped columns can be checked for
+//! contradictions.
 
 use super::figures::RowFigures;
 use super::layout::{RowShape, TableLayout};
@@ -16,7 +17,7 @@ pub(super) struct RowFacts<'a> {
     /// if the row is invalid.
     pub(super) parties: Vec<&'a str>,
     pub(super) amounts: Vec<&'a WrittenAmount>,
-    /// Whether the first party pays the cash.
+    /// Whether the row's own party, rather than its counterparty, pays the cash. `None` if the direction is unknown.
     pub(super) party_pays_cash: Option<bool>,
     pub(super) cash: Option<&'a WrittenAmount>,
     pub(super) figures: Option<RowFigures<'a>>,

@@ -102,7 +102,7 @@ impl<'a> RowFigures<'a> {
         let factors = numbers(ColumnTopic::Scale).chain(mapped(&[Factor])).chain([Decimal::from_integer(1)]);
         let mut gross_from_price = Vec::new();
         for units in factors.filter_map(|factor| quantity?.times(factor)) {
-            // The price may be per unit, or in per cent or hundredths.
+            // Try the price both as a unit price and divided by 100, because it may be in per cent or in hundredths.
             for units in [Some(units), units.times_power_of_ten(-2)].into_iter().flatten() {
                 let gross = |price: &Decimal| Some((units.times(*price)?, units.times(price.rounding_error(2)?)?));
                 gross_from_price.extend(price.iter().flat_map(|price| &price.possible_values).filter_map(gross));
@@ -156,7 +156,7 @@ impl<'a> RowFigures<'a> {
         self.is_net && has_gross && figure.possible_values.iter().all(|it| Some(*it) <= charge_max)
     }
 
-    /// Whether a number can be the amount before its charges.
+    /// Returns whether `number` could be the row's gross amount, which is the cash amount before charges.
     pub(super) fn is_gross(&self, number: Decimal) -> bool {
         number == self.cash
             || self.has_other_currency
@@ -192,7 +192,7 @@ impl<'a> RowFigures<'a> {
             let next = |sum: &Decimal| [sum.plus(*charge), sum.abs_diff(*charge), may_leave_out.then_some(*sum)];
             sums = sums.iter().flat_map(next).flatten().collect();
         }
-        // The cash amount may be rounded or truncated to cents or to whole units.
+        // Widen a non-zero tolerance, because the cash amount may be rounded or truncated to cents or to whole units.
         let unit = self.cash.rounding_error(0).and_then(|half| half.plus(half)).filter(|_| tolerance > Decimal::ZERO);
         let tolerance = unit.and_then(|unit| unit.min(Decimal::from_integer(1)).plus(tolerance)).unwrap_or(tolerance);
         sums.iter().any(|sum| sum.abs_diff(self.cash).is_some_and(|distance| distance <= tolerance))

@@ -37,7 +37,8 @@ pub(super) fn line_due(text: &str, day: CalendarDay, conventions: &Conventions) 
         Ok(None) => Ok(due_on(day)),
         Ok(Some(instant)) if conventions.day_at(instant) == today => Ok(LineDue::At(instant)),
         Ok(Some(instant)) => Ok(due_on(conventions.day_at(instant))),
-        // No time zone is a whole day away from UTC, so an invalid time does not matter for a more distant date.
+        // Ignore an invalid time if the date is more than a day from today, because no time zone offset could then
+        // change whether the row is due.
         Err(_) if (day.start_millis() - today.start_millis()).abs() > MILLIS_PER_DAY => Ok(due_on(day)),
         Err(reason) => Err(reason),
     }

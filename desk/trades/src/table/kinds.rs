@@ -20,7 +20,7 @@ impl TableLayout {
         let mut filled = row.values();
         let Some(first) = filled.next().filter(|_| row.line > self.header_line) else { return false };
         let is_total = |value: &str| self.is_total_label(value);
-        // A row that uses a different delimiter also appears as a single cell, but is not a remark.
+        // Treat a single cell of text as a remark, unless it looks like a data row that uses a different delimiter.
         let is_remark = filled.next().is_none()
             && (first.starts_with('#') || first.contains(' '))
             && first.bytes().filter(|byte| DELIMITERS.contains(byte)).count() < 2;
@@ -60,7 +60,8 @@ impl TableLayout {
             return false;
         }
         let known = row.values().filter(|value| ColumnHeading::recognise(0, value).is_some()).count();
-        // A header that uses a different delimiter appears as a single cell.
+        // Also look for headings within one cell, because a header that uses a different delimiter is parsed as a
+        // single cell.
         let in_one_cell = |value: &str| {
             let parts = value.split(|it| u8::try_from(it).is_ok_and(|byte| DELIMITERS.contains(&byte)));
             parts.filter(|part| ColumnHeading::recognise(0, part).is_some()).count() >= 3

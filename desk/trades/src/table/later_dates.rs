@@ -9,9 +9,9 @@ use crate::number::is_digits;
 
 /// The maximum number of words in a date, as in `15 de enero de 2027`.
 const DATE_WORDS_MAX: usize = 5;
-/// A plain number is treated as a date only if that date is at most this many days ahead.
+/// The maximum number of days into the future for which a plain number, such as `270120`, is treated as a date.
 const NUMERIC_DATE_DAYS_MAX: i64 = 60;
-/// A date without a year is treated as a future date if it is at most this many days ahead.
+/// The maximum number of days ahead (half a year) for which a date without a year is treated as a future date.
 const HALF_YEAR_DAYS: i64 = 183;
 const PERIOD_UNITS: WordList = WordList("d day days bd tag tage tagen jour jours dia dias giorni week weeks");
 
@@ -23,7 +23,7 @@ pub(super) fn phrases(text: &str, words_max: usize) -> Vec<String> {
     runs.map(|run| run.join(" ").trim_matches([',', '.']).to_owned()).collect()
 }
 
-/// The parts of a text that may be dates.
+/// Returns the sequences of words in `text` that could be dates.
 pub(super) fn date_phrases(text: &str) -> Vec<String> {
     let has_digit = |text: &str| text.contains(|it: char| it.is_ascii_digit());
     if !has_digit(text) {
@@ -31,7 +31,7 @@ pub(super) fn date_phrases(text: &str) -> Vec<String> {
     }
     let without_times: Vec<&str> = text.split_whitespace().filter(|word| !date::is_time(word)).collect();
     let mut candidates = phrases(&without_times.join(" "), DATE_WORDS_MAX);
-    // Numbers that are separated only by spaces are not a date.
+    // Exclude phrases in which numbers are separated only by spaces, because they are not dates.
     let is_joined = |phrase: &str| {
         phrase.contains(char::is_alphabetic) || phrase.split(' ').rev().skip(1).all(|it| it.ends_with('.'))
     };
@@ -55,8 +55,8 @@ impl RowFacts<'_> {
         self.layout.value(self.row, SettlementDate).is_some()
     }
 
-    /// Whether a value may be a later settlement date. The heading matters only if it refers to a security's dates,
-    /// such as its maturity.
+    /// Returns whether a value may be a settlement date later than the row's own. Columns of other dates, such as a
+    /// bond's maturity, are excluded.
     pub(super) fn may_be_later_date(&self, column: &UnmappedColumn, value: &str) -> bool {
         if column.has_non_settlement_dates || !value.contains(|it: char| it.is_ascii_digit()) {
             return false;
@@ -76,7 +76,8 @@ impl RowFacts<'_> {
         (is_unknown && (self.is_period_or_partial_date(value) || self.is_upcoming_numeric_date(value))) || is_in_text()
     }
 
-    /// Whether the row has no settlement date and `value` is a period, or a future date without a year.
+    /// Returns whether `value` is a settlement period such as `T+2`, or a future date without a year. Always `false` if
+    /// the row has a settlement date.
     fn is_period_or_partial_date(&self, value: &str) -> bool {
         let today = self.conventions.today;
         let in_year = |year: i32| date::interpretations(&format!("{value} {year}"), today).ok()?[0];

@@ -39,7 +39,8 @@ pub(crate) struct TableLayout {
     pub(crate) delimiter: u8,
     pub(super) header_line: u64,
     pub(super) header: Vec<String>,
-    /// The key by which a mapping refers to each column.
+    /// The key that identifies each column in a column mapping: its normalised heading, or its column number if the
+    /// heading is empty or repeated.
     pub(super) keys: Vec<String>,
     /// The heading that takes precedence for each kind of column.
     pub(super) headings: BTreeMap<TableColumn, ColumnHeading>,
@@ -51,7 +52,8 @@ pub(crate) struct TableLayout {
     read_by_index: BTreeMap<usize, usize>,
     /// The columns that are neither read nor explicitly ignored, in header order.
     pub(super) unmapped: Vec<UnmappedColumn>,
-    /// The column that would be the reference without the mapping, if the mapping selects a different column.
+    /// The index of the column that would have supplied the reference by default. Set only if the user's column mapping
+    /// selects a different reference column.
     pub(super) default_reference_column: Option<usize>,
     pub(super) has_legacy_encoding: bool,
     pub(super) mapping: FileMapping,
@@ -70,7 +72,7 @@ pub(super) fn find_in_first_rows<T>(
             match rows.next_row().map(|row| row.map(|row| visit(delimiter, row))) {
                 Ok(Some(Some(found))) => return Ok(Some(found)),
                 Ok(Some(None)) => {}
-                // The quotation marks may be balanced when parsed with a different delimiter.
+                // Try the next delimiter, because a quoting error may occur only with this delimiter.
                 Ok(None) | Err(UnreadableFile::Content(_)) => break,
                 Err(fault @ UnreadableFile::Io(_)) => return Err(fault),
             }
@@ -79,7 +81,8 @@ pub(super) fn find_in_first_rows<T>(
     Ok(None)
 }
 
-/// Fails if the search for a header ended at a row that has too many columns, or that is unreadable with every delimiter.
+/// Reports a parse error that prevented the header from being found. Fails if one of the first rows has too many
+/// columns, or if no delimiter can parse those rows.
 pub(super) fn check_first_rows(source: &mut (impl Read + Seek), form: &TextFormat) -> Result<(), UnreadableFile> {
     let mut results = Vec::new();
     for delimiter in delimiters(source, form)? {
@@ -94,8 +97,8 @@ pub(super) fn check_first_rows(source: &mut (impl Read + Seek), form: &TextForma
 }
 
 impl TableLayout {
-    /// Finds the header, which is the first row with all the columns that a row shape requires. Falls back to the row
-    /// with the most known headings, if it has at least two.
+    /// Finds the header, which is the first row with all the columns required for instructions, trades or payments.
+    /// Falls back to the row with the most recognised headings, if it has at least two.
     pub(super) fn find(
         source: &mut (impl Read + Seek),
         form: &TextFormat,
@@ -146,8 +149,8 @@ impl TableLayout {
         }
     }
 
-    /// Separates the unmapped columns from the columns that are read. If a required column is missing, the row shape is
-    /// unknown, so every recognised column counts as read.
+    /// Separates the unmapped columns from the columns that are read. If a required column is missing, the kind of
+    /// record is unknown, so every recognised column is treated as read.
     fn with_unmapped_columns(mut self, meanings: &BTreeMap<String, ColumnMeaning>) -> Self {
         let is_primary =
             |it: &ColumnHeading| self.headings.get(&it.column).is_some_and(|first| first.index == it.index);
@@ -198,7 +201,8 @@ impl TableLayout {
         self.unmapped.binary_search_by_key(&index, |column| column.index).is_ok()
     }
 
-    /// Whether the rows would read an additional column of this kind, and keep their shape.
+    /// Returns whether an additional column of this kind would be read without changing the table's kind of record, for
+    /// example from payments to trades.
     pub(super) fn would_use_column(&self, column: TableColumn) -> bool {
         let placeholder =
             |column: &TableColumn| (*column, ColumnHeading::from_mapping(0, "", (*column, ValueForm::Plain)));
@@ -231,8 +235,8 @@ impl TableLayout {
         self.keys[index] != normalised_key(&self.header[index])
     }
 
-    /// Infers the kind of row from the columns. Any trade column makes the rows trades, so that a misspelt heading
-    /// never turns a sale into a free delivery.
+    /// Infers from the columns whether the rows are instructions, trades or payments. Any trade-specific column rules
+    /// out payments, so that a misspelt heading never turns a sale into a free delivery.
     pub(super) fn shape(&self) -> RowShape {
         let has = |column| self.has_column(column);
         let moves_one_asset = match (has(Quantity), has(Amount)) {
@@ -262,7 +266,7 @@ impl TableLayout {
         if self.has_column(Side) { Side } else { Action }
     }
 
-    /// Whether this table's row shape uses the given kind of column.
+    /// Returns whether this kind of column applies to the table's kind of record (instructions, trades or payments).
     pub(super) fn uses_column(&self, column: TableColumn) -> bool {
         match (self.shape(), column) {
             (_, Reference | Action | SettlementDate | TradeDate | Status | Hold | Cancelled | Priority | LastDay) => {
@@ -346,7 +350,7 @@ fn meaning_of(meanings: &BTreeMap<String, ColumnMeaning>, key: &str, cell: &str)
     meanings.get(key).or_else(|| meanings.get(&normalised_key(cell))).copied()
 }
 
-/// The delimiters that a file may have.
+/// Returns the delimiters to try: the file's own delimiter if it is known, or else all supported delimiters.
 fn delimiters(source: &mut (impl Read + Seek), form: &TextFormat) -> Result<Vec<u8>, UnreadableFile> {
     let stated = if form.is_sheet() { Some(b',') } else { declared_delimiter(source, form)? };
     Ok(stated.map_or(DELIMITERS.to_vec(), |stated| vec![stated]))

@@ -26,7 +26,8 @@ impl TableLayout {
         let order = reader.interpret().and_then(|order| reader.read_queued_terms(&mut queued_terms).map(|()| order));
         let due = if order.is_ok() { reader.due() } else { Ok(LineDue::Now) };
         let (due, order) = match reader.status() {
-            // The cells may be misaligned, in which case the row could withdraw the wrong trade.
+            // If the row's cells are misaligned with the header, put the row on hold instead of acting on its status,
+            // which could withdraw the wrong trade.
             Some(_) if reader.check_alignment().is_err() => (LineDue::Held, order),
             Some((RowStatus::Cancelled, value)) => (
                 LineDue::Cancelled,
@@ -41,7 +42,7 @@ impl TableLayout {
                 );
                 (LineDue::Held, Err(value.fault(&reason)))
             }
-            // A row that is on hold often has no settlement date yet.
+            // Ignore an invalid settlement date on a held row, because the date is often not known yet.
             Some((RowStatus::Held, _)) => (LineDue::Held, order),
             Some((RowStatus::Agreed, _)) | None => {
                 due.map_or_else(|fault| (LineDue::Now, Err(fault)), |due| (due, order))
@@ -59,8 +60,8 @@ impl TableLayout {
         }
     }
 
-    /// Returns the references that earlier releases would have derived from the row. They used no mapping, decoded a
-    /// file with mixed encodings as Windows-1252, and trimmed the cells afterwards.
+    /// Returns other references that earlier Seriatim releases would have parsed from the row. Those releases used no
+    /// mapping, decoded a file with mixed encodings as Windows-1252, and trimmed the cells after decoding.
     fn earlier_references(&self, row: &TableRow, reference: Option<&str>) -> Vec<String> {
         let reference_column = self.headings.get(&Reference).map(|heading| heading.index);
         let cells =
@@ -124,8 +125,8 @@ impl<'a> RowReader<'a> {
                 priority.ok_or_else(|| value.fault("is not a number from 1 to 9: correct it, or ignore the column"))?,
             );
         }
-        // In a file that is not queued, the date of a held row is not read, and `due` validates the date of any other
-        // row.
+        // Report an invalid settlement date here only for a queued file. In other files, a held row's date is ignored,
+        // and the remaining dates are validated when the due status is determined.
         let Some(value) = self.cell(SettlementDate).filter(|_| is_queued || self.status().is_none()) else {
             return Ok(());
         };
@@ -141,7 +142,8 @@ impl<'a> RowReader<'a> {
         self.conventions.is_queued && is_amendment(word)
     }
 
-    /// Returns which sides are instructed by a row that names its own party and a counterparty.
+    /// Returns which sides of a trade are instructed by a row with a party and a counterparty: only the party's side in
+    /// a queued file, and both sides otherwise.
     const fn default_scope(&self) -> TradeScope {
         if self.conventions.is_queued { TradeScope::OwnSide } else { TradeScope::BothSides }
     }
@@ -166,7 +168,8 @@ impl<'a> RowReader<'a> {
     /// Refuses a row whose cells are misaligned with the header.
     fn check_alignment(&self) -> Result<(), LineFault> {
         let (cells, width) = (&self.row.cells, self.layout.header.len());
-        // empty cells at the end are padding, unless a comma in a number may have pushed them there
+        // Accept extra empty cells at the end as padding, unless an unquoted comma may have split a number and shifted
+        // the cells.
         let is_split = |column| {
             let next = self.layout.headings.get(&column).and_then(|heading| cells.get(heading.index + 1));
             self.layout.delimiter == b','
@@ -203,7 +206,8 @@ impl<'a> RowReader<'a> {
                 _ if self.requests_amendment(value.text) => RowStatus::Agreed,
                 _ => RowStatus::parse(value.text),
             };
-            // An ordinary action is validated where it is used.
+            // Do not treat an ordinary action, such as `pay`, as an unrecognised status. Actions are validated when the
+            // operation is parsed.
             let is_action = heading.column == Action && status == RowStatus::Other && !self.is_only_status(value.text);
             (status != RowStatus::Agreed && !is_action).then_some((status, value))
         };
@@ -218,8 +222,8 @@ impl<'a> RowReader<'a> {
         may_block_settlement(action) || (has_sides && !is_new && is_buy(action).is_none())
     }
 
-    /// Infers the file's number and date conventions from the row, even from unused values or an invalid row. Typed
-    /// workbook cells give no evidence.
+    /// Infers the file's decimal mark and date order from the row, even from unused values or an invalid row. Workbook
+    /// cells with a stored type, such as number or date, are skipped.
     fn infer_conventions(&mut self) {
         for heading in &self.layout.read_columns {
             let Some(value) = self.row.value(heading.index).filter(|_| self.row.kind(heading.index).is_none()) else {
@@ -345,7 +349,8 @@ impl<'a> RowReader<'a> {
         found.copied().ok_or_else(|| value.fault(&format!("is not one of {}", allowed.join(", "))))
     }
 
-    /// Returns the party in the first of `columns` that the table has, or the file's owner if it has none of them.
+    /// Returns the party from the first of `columns` that exists in the table. If none exists, returns the party for
+    /// which the file was submitted.
     fn party(&mut self, columns: &[TableColumn]) -> Result<String, LineFault> {
         match columns.iter().find(|column| self.layout.has_column(**column)) {
             Some(column) => Ok(self.required_cell(*column)?.text.to_owned()),

@@ -35,7 +35,8 @@ impl TableLayout {
         if let Some(results) = results {
             let width = self.header.len();
             cells.resize(cells.len().max(width), String::new());
-            // Surplus cells stay beyond the last heading, so that the row also fails if it is resubmitted.
+            // Insert the results before any surplus cells, so that a row with too many cells fails again if the
+            // response file is resubmitted.
             let range = self.existing_result_columns();
             cells.splice(range, results);
         }

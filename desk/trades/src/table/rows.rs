@@ -89,7 +89,8 @@ impl<R: Read> TableRows<R> {
     fn next_cells(&mut self, line: u64) -> Result<Option<Vec<String>>, UnreadableFile> {
         match self.text.fill_buf()?.first() {
             None => return Ok(None),
-            // The parser would skip an empty line, but the response file must preserve it.
+            // Return an empty line as a row without cells. The CSV parser would skip it, but the response file must
+            // preserve it.
             Some(b'\n') => {
                 self.text.consume(1);
                 return Ok(Some(Vec::new()));
@@ -134,7 +135,7 @@ pub(crate) fn cell_value(cell: &str) -> &str {
     let cell = cell.trim_matches(|character: char| {
         character.is_whitespace() || matches!(character, '\u{feff}' | '\u{200b}' | '\u{1a}')
     });
-    // the parser keeps quotation marks that follow a space
+    // Also strip plain quotation marks, because the CSV parser keeps them if they follow a space.
     let inner = cell.strip_prefix("=\"").or_else(|| cell.strip_prefix('"')).and_then(|rest| rest.strip_suffix('"'));
     inner.filter(|inner| !inner.contains('"')).map_or(cell, str::trim)
 }

@@ -12,7 +12,8 @@ const CANCELLATION_WORDS: WordList =
     WordList("cancel* canc cxl* void* delete* storn* annul* anulad* reverse reversed reversal");
 /// Words that make a cancellation uncertain, because it may only have been requested or may have been denied.
 const UNCERTAIN_CANCELLATION_WORDS: WordList = WordList("*reject *pending *request *fail *not");
-/// Words in an unmapped column, besides those for holds and cancellations, that suggest that the row should not settle.
+/// Words that suggest that a row should not settle if they appear in an unmapped column. Words for holds and
+/// cancellations have separate lists.
 const SUSPICIOUS_WORDS: WordList = WordList(
     "amend* correction corrected korrektur replace* modif* duplicate duplikat dup copy settled paid rejected failed draft \
      test suspended blocked stopped unconfirmed unapproved unmatched disputed expired inactive withdrawn busted rebook* \
@@ -24,8 +25,8 @@ const BLOCKING_WORDS: WordList = WordList(
     "cancel* canc cxl* void voided deleted storn* *annul anulad* reversed reversal revoked rescinded withdrawn bust busted \
      duplicate hold onhold held suspended gesperrt suspendu sospes* отмен* *取消",
 );
-/// A blocking word has no effect if one of these words precedes it, or if a word in `HARMLESS_NEXT_WORDS` directly
-/// follows it.
+/// Words that make a remark conditional, as in `unless cancelled`. A word such as `cancelled` does not block settlement
+/// if it follows one of these words, or directly precedes a word such as `fee` (`NON_BLOCKING_SUFFIX_WORDS`).
 const CONDITIONAL_WORDS: WordList = WordList("if unless excluding excl without except wenn falls ohne sauf");
 const HARMLESS_NEXT_WORDS: WordList = WordList("fee fees charge charges policy insurance");
 /// Phrases that mark a remark as blocking settlement.
@@ -72,7 +73,8 @@ pub(super) fn is_amendment(value: &str) -> bool {
         .matches(&normalised_key(value))
 }
 
-/// Whether a phrase allows settlement, as `Fully filled` and `Ready to settle` do but `Settlement done` does not.
+/// Returns whether a multi-word status means that the row is ready to settle. For example, `Fully filled` and
+/// `Ready to settle` match, but `Settlement done` does not.
 fn is_agreed_phrase(value: &str) -> bool {
     let mut words = normalised_words(value);
     let mentions_settlement = words.pop_if(|last| WordList("settle settlement pay payment").matches(last)).is_some();
@@ -103,7 +105,8 @@ pub(super) fn is_debit(value: &str) -> Option<bool> {
     classify_word(&normalised_key(value), DEBIT_WORDS, CREDIT_WORDS)
 }
 
-/// Like [`is_debit`], but for a column that is known to contain the direction, where `P` and `R` mean pay and receive.
+/// Returns whether a value in a debit/credit column means that the row's party pays. Accepts `P` (pay) and `R`
+/// (receive) in addition to the words that [`is_debit`] accepts.
 pub(super) fn is_marked_debit(value: &str) -> Option<bool> {
     is_debit(value).or_else(|| classify_word(&normalised_key(value), WordList("p"), WordList("r")))
 }

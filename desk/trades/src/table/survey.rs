@@ -14,7 +14,8 @@ use crate::workbook::{CellKind, MergedCells};
 /// The number of significant digits that a spreadsheet preserves.
 const SHEET_DIGITS_MAX: usize = 15;
 
-/// Checks every row in order, and records the first question of each kind.
+/// Checks each row for altered references, hidden content and the start of another table. Records at most one question
+/// for the user per kind of problem.
 pub(super) struct RowSurvey<'a> {
     layout: &'a TableLayout,
     today: CalendarDay,
@@ -22,7 +23,8 @@ pub(super) struct RowSurvey<'a> {
     follows_gap: bool,
     /// Whether every data row so far has as many cells as the header. `None` before the first data row.
     all_rows_complete: Option<bool>,
-    /// The line number of the latest row, if it is the first row with too few cells and ends with a number.
+    /// The line number of the most recent row, if that row looks truncated: it is the first row with too few cells, and
+    /// it ends in a numeric column.
     truncated_line: Option<u64>,
     /// The first numeric reference with more than 15 digits, and its line. It is reported as rounded if all such
     /// references have only zeros after the 15th digit.

@@ -24,18 +24,21 @@ const PERCENT_WORDS: WordList = WordList("percent* pct prozent* par per100");
 const INCOMING_PAYMENT_WORDS: WordList =
     WordList("incoming inbound receipts receivable* collections received *eingang gutschrift*");
 const AUTHOR_WORDS: WordList = WordList("by trader user author contact with broker custodian");
-/// The maximum number of words in a party name that a title is searched for.
+/// The maximum length, in words, of a party name that can be detected in a title.
 const NAME_WORDS_MAX: usize = 6;
 
-/// Checks every title and footer in order, and records the first question of each kind.
+/// Checks titles and footers for text that could change the meaning of the data rows. Records at most one question for
+/// the user per kind of problem.
 pub(super) struct TitleSurvey<'a> {
     layout: &'a TableLayout,
     /// The mapping settings supplied with this file, as opposed to saved settings.
     explicit_mapping: &'a FileMapping,
-    /// The question about a title that blocks settlement. It is raised only if a data row follows the title.
+    /// The question for the user about a title that may forbid settlement, such as `Cancelled trades`. The question is
+    /// asked only if a data row follows the title.
     pending_blocking_question: Option<FileQuestion>,
     blocking_question: Option<FileQuestion>,
-    /// The first future date in a title and its question, for the day-first and for the month-first interpretation.
+    /// The first future date found in a title, with the question to ask the user about it. Index 0 assumes day-first
+    /// dates, and index 1 assumes month-first dates.
     later_date_questions: [Option<(String, FileQuestion)>; 2],
     period_question: Option<FileQuestion>,
     other_party_question: Option<FileQuestion>,
@@ -73,7 +76,8 @@ impl<'a> TitleSurvey<'a> {
             !is_line || first.contains(':') || OWNER_WORDS.occurs_in(first) || SETTLEMENT_WORDS.occurs_in(first)
         };
         let layout = self.layout;
-        // Detect a label and a value such as `Account,carol`, even though it also counts as an invalid data row.
+        // Treat a row with only a label and a value, such as `Account,carol`, as a title. The row may also be reported
+        // as an invalid data row.
         let is_labelled = || {
             let first = row.values().next().unwrap_or_default();
             let is_name = is_title || !first.contains(|it: char| it.is_ascii_digit());
@@ -122,8 +126,8 @@ impl<'a> TitleSurvey<'a> {
         }
     }
 
-    /// Returns the questions about titles. `is_matched_by_header` is set if any saved mapping was selected
-    /// automatically instead of by name.
+    /// Returns the questions that the user must resolve about the file's titles. `is_matched_by_header` is `true`
+    /// unless the user selected a saved mapping by name.
     pub(super) fn finish(
         self,
         conventions: &Conventions,
@@ -140,7 +144,7 @@ impl<'a> TitleSurvey<'a> {
             .find(is_later)
             .map(|(_, question)| question)
             .or(self.period_question);
-        // The `titles` option applies to all titles, so a single question lists them all.
+        // Combine the questions about titles into one, because the `titles` option resolves all of them at once.
         let all = [
             self.blocking_question,
             later.filter(|_| self.has_line_without_date),
@@ -155,8 +159,9 @@ impl<'a> TitleSurvey<'a> {
         titles.into_iter().chain(scale)
     }
 
-    /// Builds a question about a title, unless titles are ignored. A saved mapping was made for another file's titles,
-    /// so it cannot suppress the question if `is_strong_hint` is set.
+    /// Builds a question for the user about a title row, or returns `None` if the `titles=ignore` option is set. If
+    /// `is_strong_hint` is true, a saved `titles=ignore` setting is not enough, because it was chosen for another
+    /// file's titles.
     fn question(&self, line: u64, title: &str, reason: &str, is_strong_hint: bool) -> Option<FileQuestion> {
         let is_ignored =
             if is_strong_hint { self.explicit_mapping.ignores_titles } else { self.layout.mapping.ignores_titles };
@@ -188,7 +193,7 @@ impl<'a> TitleSurvey<'a> {
         let (layout, words) = (self.layout, normalised_words(title));
         let is_code = |word: &str| currency::is_well_known(&word.to_uppercase());
         let has_currency = title.contains(currency::is_sign) || words.iter().any(|word| is_code(word));
-        // A currency with a multiplier, such as EUR m, kEUR or k€.
+        // Detect a currency with a multiplier, such as `EUR m`, `kEUR` or `k€`.
         let is_multiple = |word: &String| {
             let code = word.strip_prefix(['k', 'm']).or(word.strip_suffix(['k', 'm']));
             code.is_some_and(|code| is_code(code) || (code.is_empty() && has_currency))
@@ -234,7 +239,8 @@ impl<'a> TitleSurvey<'a> {
                 self.period_question.get_or_insert_with(|| question.clone());
             }
             let days = date::interpretations(&phrase, today).unwrap_or_default();
-            // Today's date is probably the date on which the report was printed.
+            // Ignore a date that could be today unless the title mentions settlement, because it is probably the
+            // report's print date.
             let is_today = days.contains(&Some(today)) && !is_strong_hint;
             for (first, _) in
                 self.later_date_questions.iter_mut().zip(days).filter(|(_, day)| *day > Some(today) && !is_today)
@@ -275,7 +281,8 @@ impl<'a> TitleSurvey<'a> {
                 (heading, *line, format!("{} may change the numbers", quoted(title)))
             }
             None => {
-                // A non-standard heading may itself indicate thousands, so only standard headings are questioned.
+                // Ask the user to confirm a saved "in thousands" setting only for a standard heading, because a custom
+                // heading may itself indicate thousands.
                 let is_standard = |it: &ColumnHeading| ColumnHeading::recognise(it.index, &it.name).is_some();
                 let heading = headings.find(|it| {
                     is_matched_by_header && it.form == ValueForm::Thousands && is_standard(it) && !is_explicit(it)

@@ -1,5 +1,5 @@
-//! Verifies the totals rows of a payment file. A total that does not add up may be a real payment, or may indicate
-//! missing rows.
+//! Verifies the totals rows of a payment file. If a total does not add up, the row may really be a payment, or other
+//! rows may be missing.
 
 use super::columns::TableColumn::{Amount, Currency};
 use super::layout::{RowShape, TableLayout};
@@ -27,8 +27,8 @@ impl RunningTotals {
         Self { grand_total: ZERO_TOTAL, subtotal: ZERO_TOTAL, currency: None, has_mixed_currencies: false }
     }
 
-    /// Adds a data row to the sums. For any other row, returns whether it has an amount that differs from the sum of
-    /// the rows above.
+    /// Adds a data row to the running sums, or compares a totals row with them. Returns `true` if a totals row matches
+    /// neither the subtotal nor the grand total.
     pub(super) fn is_wrong_total(&mut self, layout: &TableLayout, row: &TableRow, is_line: bool) -> bool {
         let amount =
             layout.value(row, Amount).filter(|_| !self.has_mixed_currencies && layout.shape() == RowShape::Payments);

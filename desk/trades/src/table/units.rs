@@ -12,8 +12,8 @@ const COUNTING_WORDS: &str = "share shares share(s) sh shs shrs unit units pc pc
 const CENT_UNITS: &str = "¢ c ct cts cent cents";
 
 impl RowReader<'_> {
-    /// Returns the asset that a cell's unit names, or `None` if the unit only confirms `stated`, the asset from the
-    /// heading or the row's other cells.
+    /// Returns the asset indicated by the unit next to a number. `stated` is the asset given by the heading or the
+    /// row's other cells. Returns `None` if the unit adds no information to `stated`.
     pub(super) fn asset_of_unit<'u>(
         &self,
         heading: &ColumnHeading,
@@ -22,7 +22,8 @@ impl RowReader<'_> {
         stated: Option<&str>,
     ) -> Result<Option<&'u str>, LineFault> {
         if stated.is_some_and(|asset| currency::can_denote(unit, asset)) {
-            // The unit may add an issuer, or indicate hundredths.
+            // The unit agrees with the row's asset. Return it anyway, because it may add an issuer or indicate
+            // hundredths. A local currency name is dropped.
             return Ok(Some(unit).filter(|_| currency::codes_for_local_name(unit).is_empty()));
         }
         if self.resolve_asset(unit).is_some() || unit.contains('@') {
@@ -36,7 +37,7 @@ impl RowReader<'_> {
             _ if is_among(CENT_UNITS) && heading.form == ValueForm::Hundredths => Ok(None),
             _ if is_among(CENT_UNITS) => Err(self.hundredths_fault(heading, value, unit)),
             _ if is_among(COUNTING_WORDS) && symbol.is_some_and(|it| !currency::is_well_known(it)) => Ok(None),
-            // In a text cell, the unit may be a mistyped asset symbol.
+            // Return an unknown unit in a text cell as the asset name, because it may be a mistyped symbol.
             _ if !self.row.is_number(heading.index) => Ok(Some(unit)),
             [code] if word.len() > 1 || stated.is_some() => Ok(Some(code)),
             _ if currency::is_currency(unit) || (stated.is_none() && unit.len() > 2 && unit == unit.to_uppercase()) => {

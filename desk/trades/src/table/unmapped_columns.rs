@@ -3,12 +3,12 @@
 use super::columns::{ColumnHeading, TableColumn};
 use super::words::{WordList, normalised_key, normalised_words};
 
-/// A column that is not read, and that no mapping ignores.
+/// A column that is neither read nor explicitly ignored by the user.
 #[derive(Debug, Clone)]
 pub(super) struct UnmappedColumn {
     pub(super) index: usize,
     pub(super) topic: ColumnTopic,
-    /// Whether the column's dates belong to a security or an order, such as a maturity date.
+    /// Whether the column contains dates that are unrelated to settlement, such as maturity or expiry dates.
     pub(super) has_non_settlement_dates: bool,
     /// Whether the column's numbers are identifiers instead of amounts.
     pub(super) has_identifiers: bool,
@@ -17,7 +17,8 @@ pub(super) struct UnmappedColumn {
 /// The likely subject of a column, inferred from its heading.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ColumnTopic {
-    /// The heading is recognised, but another column takes precedence or the row shape does not use it.
+    /// The heading is recognised, but the column is not read, because another column takes precedence or it does not
+    /// apply to this kind of record.
     Known(TableColumn),
     /// A flag that may mark the row as cancelled, held, corrected or duplicated.
     Flag,
@@ -51,7 +52,7 @@ pub(super) enum ColumnTopic {
     Remark,
     /// Information that does not affect settlement.
     Irrelevant,
-    /// The heading gives no hint, so the column is judged by its values.
+    /// The heading gives no hint, so only the column's values are checked.
     Unknown,
 }
 
@@ -79,7 +80,8 @@ pub(super) const OWNER_WORDS: WordList = WordList(
 pub(super) const COUNTERPARTY_WORDS: WordList =
     WordList("counter* cpty contra* benefici* payee creditor their to kontrahent* gegen* empfanger* contrepartie");
 
-/// The keywords of each topic. The first topic that matches a word in the heading applies.
+/// The heading keywords that identify each column topic, such as charges or currency. The first topic with a keyword in
+/// the heading applies.
 const TOPIC_KEYWORDS: [(ColumnTopic, WordList); 22] = [
     (ColumnTopic::Remark, WordList("*comment remark* memo narrative *bemerkung *kommentar observacion*")),
     (
@@ -200,7 +202,7 @@ impl UnmappedColumn {
         Self { index, topic, has_non_settlement_dates, has_identifiers: IDENTIFIER_WORDS.occurs_in(name) }
     }
 
-    /// Returns a sort key that is lower the more likely a column with this heading is to have `meaning`.
+    /// Returns a sort key for suggesting `meaning` for this column. More likely suggestions sort first.
     pub(super) fn rank_for_meaning(&self, name: &str, meaning: &str) -> (bool, bool) {
         let meanings = [
             (ColumnTopic::Price, "price*"),
@@ -226,8 +228,8 @@ impl UnmappedColumn {
     }
 }
 
-/// Whether a heading denotes the transaction type, as `Type`, `Event Type` and `Trans Code` do but `Order Type` does
-/// not.
+/// Returns whether a heading denotes the transaction type. For example, `Type`, `Event Type` and `Trans Code` match,
+/// but `Order Type` does not.
 fn is_transaction_type_heading(name: &str) -> bool {
     let words = normalised_words(name);
     let is_code = words.len() == 2 && words[1] == "code" && words[0].starts_with("tran");

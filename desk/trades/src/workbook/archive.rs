@@ -16,7 +16,7 @@ use crate::fault::UnreadableFile;
 
 /// The maximum number of bytes read to list the archive's files, which bounds the memory used by the list.
 const DIRECTORY_BYTES_MAX: u64 = 2 * MIB;
-/// The largest tag or text, in bytes.
+/// The maximum size of a single XML tag or text node, in bytes.
 const EVENT_BYTES_MAX: u64 = MIB / 4;
 const DEPTH_MAX: usize = 64;
 
@@ -110,7 +110,8 @@ impl<R: Read + Seek> WorkbookArchive<R> {
             let is_encrypted = matches!(fault, ZipError::UnsupportedArchive(ZipError::PASSWORD_REQUIRED));
             if is_encrypted { encrypted_error() } else { corruption_error(format!("{name}: {fault}")) }
         })?;
-        // The declared size is safe to use, because the zip library fails as soon as a file unpacks to more.
+        // Count the file's declared size against the limit. The size can be trusted, because the zip library fails as
+        // soon as a file unpacks to more than it declared.
         self.unpacked_bytes = self.unpacked_bytes.saturating_add(file.size());
         if self.unpacked_bytes > self.unpacked_bytes_max {
             return Err(too_large_error(format!("it unpacks to more than {} MiB", self.unpacked_bytes_max / MIB)));

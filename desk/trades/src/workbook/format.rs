@@ -1,4 +1,5 @@
-//! Number format codes such as `#,##0.00 "EUR"` (ECMA-376, part 1, section 18.8.31). The styles of an ods are translated into them.
+//! Parses spreadsheet number format codes such as `#,##0.00 "EUR"` (ECMA-376, part 1, section 18.8.31). The styles in
+//! ods files are first translated into these codes.
 //!
 //! Invariant: every character that a format displays is a digit, known punctuation, or part of the unit. None is dropped.
 
@@ -17,7 +18,8 @@ pub(super) struct NumberFormat(Vec<FormatSection>);
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct FormatSection {
-    /// The condition that selects this section: the accepted comparison results and the bound to compare with.
+    /// The condition under which this section of the number format applies, such as `[>=100]`, as
+    /// `(accepted orderings, value to compare with)`.
     condition: Option<(Vec<Ordering>, f64)>,
     pub(super) is_date: bool,
     is_for_text: bool,
@@ -26,7 +28,7 @@ pub(super) struct FormatSection {
     pub(super) decimals: Option<u32>,
     /// How many times the displayed value is divided by 1,000: once for each comma after the digits.
     pub(super) thousands_scale: u32,
-    /// The currency of the locale that the format code attaches to its currency sign.
+    /// The ISO currency code implied by the locale in the format code, such as `USD` for `[$$-409]`.
     pub(super) local_currency: Option<&'static str>,
     /// The placeholders for integer digits (`None`) and the literal characters around and between them.
     pattern: Vec<Option<char>>,
@@ -41,7 +43,7 @@ pub(super) struct FormatSection {
 /// The unit that a format section displays next to the digits.
 #[derive(Debug)]
 pub(super) struct FormatUnit {
-    /// A single word or sign. Empty if there is no unit.
+    /// The unit's text, such as `EUR` or `%`. Empty if the format has no unit.
     pub(super) name: String,
     /// Whether dashes stand for zero decimals, as in `300.--`.
     pub(super) has_dashes: bool,
@@ -82,7 +84,8 @@ impl NumberFormat {
         }
     }
 
-    /// The section that displays a value. Without conditions, the sections are for positive, negative and zero values.
+    /// Returns the section of the format that applies to `value`. Unless they have explicit conditions, the sections
+    /// apply to positive, negative and zero values, in that order.
     pub(super) fn section(&self, value: f64) -> &FormatSection {
         let applies = |(index, section): &(usize, &FormatSection)| match (&section.condition, index, self.0.len()) {
             (Some((results, bound)), ..) => value.partial_cmp(bound).is_some_and(|it| results.contains(&it)),
@@ -109,8 +112,8 @@ impl NumberFormat {
 }
 
 impl FormatSection {
-    /// Returns the section's unit, or `None` if its literal text is more than one unit or changes how the digits are
-    /// read.
+    /// Returns the unit that this format section displays. Returns `None` if the section's literal text is not a single
+    /// unit, or changes the meaning of the digits.
     pub(super) fn unit(&self) -> Option<FormatUnit> {
         let first = self.pattern.iter().position(Option::is_none)?;
         let last = self.pattern.iter().rposition(Option::is_none)?;
@@ -132,7 +135,7 @@ impl FormatSection {
             [sign, code] if is_unit(code) && currency::can_denote(sign, code) => code.to_owned(),
             [code, sign] if is_unit(code) && currency::can_denote(sign, code) => code.to_owned(),
             [country, sign] if currency::is_currency(&format!("{country}{sign}")) => format!("{country}{sign}"),
-            // the name of an issuer may have spaces
+            // Take all the text after the number as `SYMBOL@ISSUER`, because the issuer's name may contain spaces.
             [asset, ..] if asset.contains('@') && before.trim().is_empty() => after.trim().to_owned(),
             _ => return None,
         };
@@ -179,7 +182,8 @@ impl FormatSection {
             match part {
                 None => true,
                 Some(' ' | '\u{a0}') if self.has_exponent_or_fraction => true,
-                // After a mandatory zero, a point or comma is a decimal mark.
+                // Accept a point or comma as a group separator only if no mandatory digit (`0`) precedes it. Otherwise
+                // it is a decimal mark.
                 Some('.' | ',') => ends_group && self.integer_digits_min <= placeholders,
                 Some(other) => ends_group && (other.is_whitespace() || matches!(other, '\'' | '’' | '`' | '´' | '٬')),
             }
@@ -192,7 +196,7 @@ impl FormatSection {
             && self.pattern.iter().filter(|it| it.is_none()).count() <= usize::from(self.has_point)
     }
 
-    /// Reads the first token of a code, and returns the rest.
+    /// Parses the first token of a format code into this section, and returns the remaining code.
     fn parse_token<'a>(&mut self, code: &'a str) -> &'a str {
         const PLACEHOLDERS: [char; 3] = ['0', '#', '?'];
         if let Some((_, rest)) = code.split_at_checked(7).filter(|(word, _)| word.eq_ignore_ascii_case("General")) {
@@ -204,7 +208,8 @@ impl FormatSection {
         let follows_digit = self.pattern.last() == Some(&None);
         match first {
             '"' => self.pattern.extend(characters.by_ref().take_while(|it| *it != '"').map(Some)),
-            // LibreOffice escapes the Arabic decimal mark
+            // Skip the backslash that LibreOffice puts before the Arabic decimal mark, so that the mark is not read as
+            // a literal.
             '\\' if rest.starts_with('٫') => {}
             '\\' => self.pattern.extend(characters.next().map(Some)),
             '_' | '*' => drop(characters.next()),
@@ -250,7 +255,7 @@ impl FormatSection {
             let results = [('<', Ordering::Less), ('=', Ordering::Equal), ('>', Ordering::Greater)];
             let results = results.into_iter().filter(|(sign, _)| inner.contains(*sign)).map(|(_, result)| result);
             self.condition = bound.trim().parse().ok().map(|bound| (results.collect(), bound));
-            // a condition that cannot be read is reported like unknown text
+            // Keep an unparsable condition as literal text, so that the format is later reported as not understood.
             self.pattern.extend(inner.chars().filter(|_| self.condition.is_none()).map(Some));
         } else {
             self.is_date |= inner.chars().all(|letter| "hms".contains(letter.to_ascii_lowercase()));

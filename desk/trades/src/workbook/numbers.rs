@@ -7,7 +7,8 @@ use super::format::NumberFormat;
 use super::sheets::{CellKind, SheetCell};
 use crate::decimal::Decimal;
 
-/// Spreadsheets store 15 significant digits, so an integer of this size or larger may have lost precision.
+/// The magnitude from which a cell's value may have lost precision, because spreadsheets store only 15 significant
+/// digits.
 const EXACT_VALUE_MAX: f64 = 1e15;
 const SECONDS_PER_DAY: u64 = 86_400;
 
@@ -20,7 +21,8 @@ pub(super) enum DateSystem {
 
 /// Converts a numeric value and its format to a cell. `currency` is the currency that the cell declares, if any.
 pub(super) fn number_cell(value: f64, format: &NumberFormat, system: DateSystem, currency: Option<&str>) -> SheetCell {
-    // the sections for zero and for negative values add only dashes and signs
+    // Use the format section for positive values, because the sections for zero and negative values add only dashes and
+    // signs.
     let section = format.section(value.abs().max(f64::MIN_POSITIVE));
     if section.is_date {
         return date_text(value, system).map_or_else(|| SheetCell::text("#NO DATE!"), |it| SheetCell::date(&it));
@@ -39,11 +41,12 @@ pub(super) fn number_cell(value: f64, format: &NumberFormat, system: DateSystem,
         None => (format!("[{}]", section.fill_placeholders(&shown.with_decimals(decimals)).trim()), decimals),
     };
     let unit = currency.filter(|_| unit.is_empty()).unwrap_or(&unit);
-    // As in CSV, a displayed decimal point shows that the amount is not in minor units.
+    // Keep the displayed decimal places, as a CSV export does, so that the amount is not mistaken for minor units.
     let sign = if value < 0.0 { "-" } else { "" };
     let format_number =
         |number: Decimal| format!("{sign}{} {unit}", number.with_decimals(decimals)).trim_end().to_owned();
-    // Subtracting two large numbers leaves floating-point error in more significant digits.
+    // Treat a tiny difference between the displayed and stored values as floating-point error. Subtracting two large
+    // numbers can leave such an error within the 15 significant digits.
     let is_float_error = shown
         .abs_diff(stored)
         .and_then(|it| it.times_power_of_ten(9))
@@ -60,12 +63,14 @@ pub(super) fn number_cell(value: f64, format: &NumberFormat, system: DateSystem,
 pub(super) fn exact_decimal(value: f64, is_percentage: bool) -> Option<Decimal> {
     let value = Some(value.abs()).filter(|value| *value < EXACT_VALUE_MAX)?;
     let with_digits = |digits: usize| format!("{value:.*e}", digits - 1).parse::<f64>().ok();
-    // Treat the tail as floating-point error only if rounding to 13 and to 15 digits gives the same value.
+    // Discard the digits after the 15th as floating-point error, but only if rounding to 13 and to 15 digits gives the
+    // same value.
     let intended = with_digits(15).filter(|rounded| Some(*rounded) == with_digits(13)).unwrap_or(value);
     Decimal::parse(&intended.to_string())?.times_power_of_ten(if is_percentage { 2 } else { 0 })
 }
 
-/// Writes a value in scientific notation, as a CSV export would, so that it is refused with the same message.
+/// Creates a text cell with the value in scientific notation, so that the value is refused with the same error as in a
+/// CSV export.
 fn scientific_cell(value: f64) -> SheetCell {
     let text = format!("{value:.14E}");
     SheetCell::text(if text.contains("E-") { text } else { text.replace('E', "E+") })
@@ -76,7 +81,7 @@ fn date_text(days: f64, system: DateSystem) -> Option<String> {
     let (days, time) = (seconds / SECONDS_PER_DAY, seconds % SECONDS_PER_DAY);
     let time = format!("{:02}:{:02}:{:02}", time / 3_600, time / 60 % 60, time % 60);
     let start = match system {
-        // The epoch is a day earlier because Excel wrongly treats 1900 as a leap year.
+        // Count from 30 December 1899 instead of the 31st, because Excel wrongly treats 1900 as a leap year.
         DateSystem::From1900 => NaiveDate::from_ymd_opt(1899, 12, 30),
         DateSystem::From1904 => NaiveDate::from_ymd_opt(1904, 1, 1),
     };

@@ -171,7 +171,8 @@ impl OdsCell {
     }
 
     fn finish(&self, format: Option<&NumberFormat>) -> Result<SheetCell, UnreadableFile> {
-        // older programs save an error as the number 0, with the error as its text
+        // Also detect errors from the displayed text, because older spreadsheet applications save a formula error as
+        // the number 0.
         let looks_like_error = self.displayed_text.starts_with("Err:")
             || (self.displayed_text.starts_with('#')
                 && !self.displayed_text.ends_with('#')

@@ -7,7 +7,8 @@ use std::ops::Range;
 use super::{MIB, corruption_error, too_large_error};
 use crate::fault::{UnreadableFile, quoted};
 
-/// Marks the start of a numeric cell, and separates its representations.
+/// The control character that marks a numeric cell in the intermediate CSV format. It also separates the cell's fields:
+/// stored value, displayed value, identifier text and currency.
 const NUMBER_MARKER: char = '\u{1}';
 const DATE_MARKER: char = '\u{2}';
 const FORMATTED_TEXT_MARKER: char = '\u{4}';
@@ -20,11 +21,11 @@ pub(super) const ROWS_MAX: u64 = 1_048_576;
 pub(super) const COLUMNS_MAX: u64 = 1_024;
 /// The maximum size of a row, which matches the limit for CSV files.
 pub(super) const ROW_BYTES_MAX: usize = 64 * 1024;
-/// The maximum number of merged ranges recorded per column and per sheet. A single range in the data rows is enough to
-/// refuse the sheet.
+/// The maximum number of merged cell ranges to record, as `(per column, per sheet)`. Further ranges can be ignored,
+/// because a sheet is refused if even one merged range is in its data rows.
 const MERGED_RANGES_MAX: (usize, usize) = (32, 1_024);
-/// The placeholder for a formula without a saved result. It looks like a spreadsheet error so that it is never read as
-/// a value.
+/// The placeholder text for a formula that has no saved result. The text resembles a spreadsheet error, so it is never
+/// parsed as a value.
 pub(super) const MISSING_FORMULA_VALUE: &str = "#FORMULA WITHOUT A SAVED VALUE!";
 
 #[derive(Debug, Clone)]
@@ -47,17 +48,18 @@ pub(crate) struct MergedCells {
 /// The type of a workbook cell that is not plain text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum CellKind {
-    /// A number, written with a decimal point, no group separators and an optional unit. If the cell's format is not
-    /// understood, the displayed text in square brackets replaces the unit.
+    /// A numeric cell. Its text has a decimal point, no thousands separators and an optional unit suffix. If the number
+    /// format is not recognised, the suffix is the displayed text in square brackets.
     Number {
-        /// The displayed number in the same notation, if it differs from the stored number.
+        /// The number as the spreadsheet displays it, with a decimal point and no group separators. `None` if it equals
+        /// the stored number.
         shown: Option<String>,
         /// The number formatted as an identifier, such as `T-0012`. `None` if that would depend on the locale.
         label: Option<String>,
         /// The currency that a sign such as `$` stands for in the format's locale.
         local_currency: Option<String>,
     },
-    /// Text that the cell's format displays with additional characters.
+    /// A text cell whose format adds characters, such as a prefix, when the cell is displayed.
     FormattedText { shown: String },
     /// A date, written in ISO 8601 format.
     Date,
@@ -132,7 +134,8 @@ pub(crate) fn take_kind(cell: &mut String) -> Option<CellKind> {
     Some(CellKind::Number { shown, label, local_currency })
 }
 
-/// Writes the unpacked text. Sheets, rows and cells must be supplied in order, and indices start at 0.
+/// Writes a workbook's sheets in the intermediate CSV format. Sheets, rows and cells must be supplied in order, and
+/// indices start at 0.
 pub(super) struct SheetWriter<'a> {
     output: &'a mut dyn Write,
     sheets: Vec<UnpackedSheet>,
@@ -141,7 +144,7 @@ pub(super) struct SheetWriter<'a> {
     /// The number of rows written for the current sheet.
     rows: u64,
     row: String,
-    /// How many cells `row` has.
+    /// The number of columns in the row that is being built.
     columns: u64,
 }
 
@@ -195,7 +198,7 @@ impl<'a> SheetWriter<'a> {
         }
     }
 
-    /// Writes the cells added since the last call once for each row in `rows`. Does nothing if there are no cells.
+    /// Writes the pending row, repeated for every row index in `rows`. Does nothing if the pending row has no cells.
     pub(super) fn end_rows(&mut self, rows: Range<u64>, is_hidden: bool) -> Result<(), UnreadableFile> {
         if std::mem::take(&mut self.columns) == 0 {
             return Ok(());
@@ -232,7 +235,7 @@ impl<'a> SheetWriter<'a> {
     }
 }
 
-/// Fails if a workbook that already has `sheets` sheets cannot have another.
+/// Fails if the workbook already has [`SHEETS_MAX`] sheets, so that no further sheet can be added.
 pub(super) fn check_sheet_count(sheets: usize) -> Result<(), UnreadableFile> {
     if sheets < SHEETS_MAX { Ok(()) } else { Err(too_large_error(format!("it has more than {SHEETS_MAX} sheets"))) }
 }

@@ -8,7 +8,8 @@ use super::sheets::{CellKind, SheetCell};
 use super::{corruption_error, too_large_error};
 use crate::fault::UnreadableFile;
 
-/// Excel allows at most 65,490 cell styles and about 250 number formats.
+/// The maximum number of cell styles in a workbook. Excel allows at most 65,490 cell styles and about 250 number
+/// formats.
 const STYLES_MAX: usize = 65_536;
 const FORMATS_MAX: usize = 4_096;
 

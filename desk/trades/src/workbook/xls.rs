@@ -1,4 +1,4 @@
-//! Workbooks of Excel 97 to 2003: BIFF8 records in a compound file ([MS-XLS], section 2.4).
+//! Reads Excel 97 to 2003 workbooks, which are BIFF8 records in a compound file ([MS-XLS], section 2.4).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Seek};
@@ -85,7 +85,8 @@ fn truncation_error() -> UnreadableFile {
 
 struct XlsRecords<'a>(&'a [u8]);
 
-/// The unread part of a record, and the rest of the stream, in which the record may be continued.
+/// A reader for one xls record. It also holds the rest of the stream, because a record's data can extend into
+/// continuation records.
 #[derive(Clone)]
 struct XlsRecord<'a> {
     data: &'a [u8],
@@ -131,8 +132,8 @@ impl XlsRecord<'_> {
         self.text_with_length(length)
     }
 
-    /// Reads a string of `length` characters. Each continuation record specifies again whether characters have one or
-    /// two bytes.
+    /// Reads a string of `length` characters, which may span continuation records. Each continuation record states its
+    /// own character width (one or two bytes).
     fn text_with_length(&mut self, length: u16) -> Result<String, UnreadableFile> {
         let [mut flags] = self.bytes()?;
         let runs = if flags & 8 == 0 { 0 } else { usize::from(self.u16()?) };
@@ -205,14 +206,14 @@ enum XlsValue {
 
 #[derive(Default)]
 struct XlsSheet {
-    /// The style and the value, by row and column.
+    /// Each cell's style index and value, keyed by `(row, column)`.
     cells: BTreeMap<(u16, u16), (u16, XlsValue)>,
     hidden_rows: BTreeSet<u16>,
     /// The first row, last row and first column of each merged range.
     merged_ranges: Vec<[u16; 3]>,
     last_formula: (u16, u16),
-    /// Whether any formula has a result or can visibly produce an empty string. Libraries that do not evaluate formulas
-    /// save every result as empty.
+    /// Whether the sheet's formulas appear to have been evaluated: at least one has a non-empty result or contains the
+    /// literal `""`. Libraries that do not evaluate formulas save every result as empty.
     has_evaluated_formulas: bool,
 }
 

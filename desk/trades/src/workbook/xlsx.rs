@@ -1,4 +1,4 @@
-//! Office Open XML workbooks (ECMA-376, part 1, section 18).
+//! Reads Office Open XML (xlsx) workbooks (ECMA-376, part 1, section 18).
 
 use std::collections::BTreeMap;
 use std::io::{Read, Seek};
@@ -70,7 +70,7 @@ pub(super) fn unpack<R: Read + Seek>(
     Ok(())
 }
 
-/// Collects the text of `v` and `t` elements, excluding phonetic hints.
+/// Collects a cell's text from its `<v>` (value) and `<t>` (text) XML elements, excluding phonetic hints.
 #[derive(Default)]
 struct CellText {
     text: String,
@@ -171,8 +171,8 @@ struct XlsxSheet<'a> {
     strings: &'a SharedStrings,
     styles: &'a CellStyles,
     system: DateSystem,
-    /// Whether saved formula results are real. Libraries that do not evaluate formulas save 0 for each, and request
-    /// recalculation on load.
+    /// Whether the saved formula results were actually computed. Some libraries instead save 0 for every formula and
+    /// request recalculation on load.
     has_evaluated_formulas: bool,
     cursor: XlsxCursor,
 }

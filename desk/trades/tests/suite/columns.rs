@@ -1,4 +1,5 @@
-//! Tests unmapped columns: harmless columns are only listed, and the others raise questions that a mapping resolves.
+//! Tests the unmapped columns of a trade file. A harmless column is only listed as unread. Any other column raises a
+//! question for the user, which a column mapping resolves.
 
 use trades::{FileMapping, NamedMapping, ReadingOptions, ReviewFault};
 

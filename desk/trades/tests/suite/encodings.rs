@@ -42,7 +42,7 @@ fn a_single_encoding_is_not_reported_as_mixed() {
     for file in [with_bom.repeat(2).into_bytes(), utf16(&with_bom.repeat(2))] {
         assert_eq!(read(file), ["Müller-1: alice pay bob 1 USD"; 2]);
     }
-    // A multi-byte character straddles each chunk boundary.
+    // Use a long file of multi-byte characters, so that characters are split across read buffers.
     assert_eq!(
         read([HEADER, "P,bob,1 USD,€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€\n".repeat(3_000).as_bytes()].concat()).len(),
         3_000

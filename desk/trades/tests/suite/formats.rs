@@ -1,11 +1,13 @@
-//! A differential test of number formats: the xlsx, xls and ods that LibreOffice saves of one sheet give the same, expected result.
+//! A differential test of spreadsheet number formats. LibreOffice saves one sheet as xlsx, xls and ods, and reading
+//! each file must give the same expected result.
 
 use std::path::PathBuf;
 
 use crate::reading::{read, read_with_settings};
 use crate::workbooks::{ods, one_sheet, xlsx_rows};
 
-/// `scripts/nightly spreadsheets` generates a larger set, and names its directory in `SERIATIM_FORMATS`.
+/// Reads the checked-in workbooks, unless `SERIATIM_FORMATS` specifies another directory.
+/// `scripts/nightly spreadsheets` uses that variable to test more formats.
 #[test]
 fn number_formats_are_read_identically_from_xlsx_xls_and_ods() {
     let checked_in = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/workbooks");

@@ -37,7 +37,7 @@ fn columns_that_are_not_read_need_no_memory_for_each_row() {
         let row = |number| format!("{number},bob,1.50 USD,0,note {number},2027-01-02\n");
         "ref,to,amount,fee,extra,entered\n".to_owned() + &(100_000..100_000 + rows).map(row).collect::<String>()
     };
-    // the first run also builds the static tables
+    // The first measurement may be higher, because it includes the initialisation of static lookup tables.
     assert!(peak_bytes(&table(2_000)) >= peak_bytes(&table(10_000)));
 }
 

@@ -24,7 +24,8 @@ impl NameResolver for TestNames {
     }
 }
 
-/// Reviews a file. Also returns the bytes to read lines from, which are the unpacked text for a workbook.
+/// Checks a trade file's format and ambiguities. Returns the review and the bytes to read lines from: a workbook's
+/// unpacked text, or else the file itself.
 pub(crate) fn review_file(file: &[u8], options: ReadingOptions) -> Result<(FileReview, Vec<u8>), ReviewFault> {
     if !trades::is_workbook(&mut Cursor::new(file))? {
         return Ok((trades::review(Cursor::new(file), options)?, file.to_vec()));

@@ -1,4 +1,4 @@
-//! Tests the response file that is written for a table.
+//! Tests the response file, which repeats the rows of a CSV trade file with their results.
 
 use trades::LineStatus;
 

@@ -18,8 +18,8 @@ pub(crate) fn schema_path(name: &str) -> String {
     format!("{data}/iso20022/{name}.xsd")
 }
 
-/// The members of each schema group, each with the name of its own group. A `*` suffix marks a repeatable member, and
-/// `|` marks a choice.
+/// Maps each XML schema type to its children, as pairs of child name and child type. A `*` suffix on the name marks a
+/// repeatable child, and a `|` suffix marks an alternative in a choice.
 type Groups = BTreeMap<String, Vec<(String, String)>>;
 
 fn derived_groups() -> Groups {
@@ -35,7 +35,7 @@ fn derived_groups() -> Groups {
     include_str!("../../src/iso/shape.txt").lines().filter_map(|line| line.split_once(" = ")).map(group).collect()
 }
 
-/// Returns the paths of all elements and attributes below `group` that contain a value.
+/// Returns the paths of all elements and attributes that contain a value, starting from the schema type `group`.
 fn paths(groups: &Groups, group: &str, parent_path: &str) -> BTreeSet<String> {
     let members = groups.get(group).map(Vec::as_slice).unwrap_or_default();
     let below = members.iter().flat_map(|(name, group)| paths(groups, group, &format!("{parent_path}/{name}")));

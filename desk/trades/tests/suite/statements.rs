@@ -1,4 +1,4 @@
-//! Statements as CSV, semt.002 and semt.017.
+//! Tests the export of account statements as CSV, xlsx and the ISO 20022 messages semt.002 and semt.017.
 
 use std::process::Command;
 
@@ -146,7 +146,7 @@ fn a_workbook_has_references_as_text_and_rounds_no_number() {
         let mut cells = Vec::new();
         trades::unpack(std::io::Cursor::new(statement("USD", amount, "000123").xlsx().unwrap()), &mut cells).unwrap();
         let cells = String::from_utf8(cells).unwrap();
-        // the reader marks numbers with a control character
+        // `trades::unpack` surrounds the value of each numeric cell with the control character U+0001.
         assert!(cells.contains(",\"000123\",") && cells.contains(amount), "{cells}");
         assert_eq!(cells.contains(&format!("\u{1}-{amount}\u{1}")), is_number, "{cells}");
     }

@@ -1,4 +1,4 @@
-//! Tests titles that affect the meaning of the rows, and saved mappings that a later file contradicts.
+//! Tests title lines in a trade file that change the meaning of its rows, and files that contradict a saved mapping.
 
 use trades::{FileMapping, NamedMapping, ReadingOptions};
 

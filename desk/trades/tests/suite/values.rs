@@ -1,4 +1,4 @@
-//! Tests that each number and date is read exactly, raises a question, or is refused with a reason.
+//! Tests that each number and date in a trade file is read exactly, reported as ambiguous, or refused with a reason.
 
 use trades::{DateOrder, DecimalMark, ReadingOptions};
 

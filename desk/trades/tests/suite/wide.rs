@@ -1,4 +1,4 @@
-//! The cost of a table is linear in its width, up to the column limit.
+//! Tests that the cost of reading a table grows linearly with its number of columns, up to the column limit.
 
 use zip::CompressionMethod;
 
@@ -14,7 +14,8 @@ fn payment(headings: &str, values: &str, count: usize) -> String {
     format!("ref;to;amount;ccy{}\nP;bob;100.00;USD{}\n", numbered(headings, count), numbered(values, count))
 }
 
-/// Allocated bytes stand in for CPU time, because they are deterministic.
+/// Asserts that the cost of `work` grows at most linearly with its argument. Allocations are measured instead of CPU
+/// time, because they are deterministic.
 fn assert_linear(case: &str, work: impl Fn(usize) -> Vec<String>) {
     let [_warm_up, narrow, wide] = [1, 125, 500].map(|count| allocation_counter::measure(|| drop(work(count))));
     assert!(

@@ -1,5 +1,5 @@
-//! Tests that workbook cells are read as in CSV or raise a question, and that corrupt or oversized workbooks are
-//! refused with a reason.
+//! Tests that workbook cells are read like CSV cells or reported as ambiguous, and that corrupt or oversized workbooks
+//! are refused with a reason.
 
 use std::io::{Cursor, Write};
 
@@ -61,7 +61,7 @@ pub(crate) fn ods(rows: &str) -> Vec<u8> {
     zip_files(&[("META-INF/manifest.xml", "<manifest/>"), ("content.xml", &content)], CompressionMethod::Deflated)
 }
 
-/// Files that would unpack to far more than their size, each with the cause of its refusal.
+/// Builds workbooks that would expand to far more than their file size, each paired with the expected error text.
 pub(crate) fn oversized_workbooks() -> Vec<(Vec<u8>, &'static str)> {
     let cell = "<table-cell number-columns-repeated=\"1000\"><p>x</p></table-cell>";
     let spaces = " ".repeat(1000) + "<a/>";

@@ -16,8 +16,8 @@ use super::local::LocalDisk;
 use crate::base::error::DeskFault;
 use crate::base::keys::{KeyService, PartyFiles};
 
-/// The characters that are valid in a name but not on every file system, each with its escape and its one-byte substitute. No name
-/// contains `%` or a substitute.
+/// The characters that are valid in a party name but not on every file system, as
+/// `(character, percent escape, one-byte substitute)`. Party names never contain `%` or a substitute.
 const ESCAPES: [(&str, &str, &str); 4] = [("/", "%2F", "~"), (":", "%3A", "="), ("*", "%2A", "@"), ("\"", "%22", "^")];
 /// The maximum length of a key file's stem, given that file systems limit a file name to 255 bytes.
 const STEM_BYTES_MAX: usize = 255 - ".key".len();
@@ -70,7 +70,8 @@ impl KeyDirectory {
     }
 
     fn founding_key_paths(&self) -> Result<Vec<(String, PathBuf)>, DeskFault> {
-        // `alice.key` may have been replaced by an ordinary key file that `alice.party` lists
+        // Skip a key file such as `alice.key` if it contains a replacement key listed in `alice.party` instead of the
+        // party's founding key.
         let is_replacement = |path: &Path| {
             PartyFile::load(&PartyFile::beside(path)).is_ok_and(|file| {
                 file.keys.contains(&KeySource::File(path.to_owned()))

@@ -102,8 +102,8 @@ impl DeskDisk for LocalDisk {
     }
 }
 
-/// Whether the database file changed after the write-ahead log that a crash left behind, for example because the file
-/// was restored from a backup.
+/// Whether the database file is newer than the write-ahead log left by a crash. This happens, for example, if the
+/// database was restored from a backup.
 fn is_newer_than_wal(path: &Path) -> bool {
     let (Ok(database), Ok(log)) = (fs::metadata(path), fs::metadata(path.with_extension("sqlite-wal"))) else {
         return false;

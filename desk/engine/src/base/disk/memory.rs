@@ -63,7 +63,7 @@ impl MemoryDisk {
         })
     }
 
-    /// How long the next job waits, if at all.
+    /// Returns a random delay for the next job, or `None` if the job should run immediately.
     fn delay(&self) -> Option<Duration> {
         let mut random = [0];
         self.delay_entropy.as_ref()?.fill(&mut random);
@@ -129,7 +129,8 @@ impl DeskDisk for MemoryDisk {
         self.files.lock().contains_key(path)
     }
 
-    /// Unsupported, because only the engine writes to this disk and so never has to reload a file.
+    /// Always fails as unsupported. Only the engine writes to the in-memory disk, so the engine never needs to detect
+    /// changed files.
     fn modified(&self, _path: &Path) -> io::Result<SystemTime> {
         Err(io::ErrorKind::Unsupported.into())
     }

@@ -1,5 +1,5 @@
-//! Finds the counterparty's side of a settlement message, either in the same file or among the most recent proposals
-//! and payments when the file arrived.
+//! Finds the counterparty's side of a settlement message. Searches the same file, and the recent proposals and payments
+//! that existed when the file arrived.
 //!
 //! Identical instructions for a trade are paired in order: a party's first with the counterparty's first, its second
 //! with the second, and so on.
@@ -35,7 +35,7 @@ pub(in crate::files) const SCHEMA_SQL: &str = "
     CREATE TABLE paid (moves BLOB, day TEXT, reference TEXT);
     CREATE INDEX paid_by_moves ON paid (moves, day);";
 
-/// The maximum number of instructions that a query examines when it searches for an unpaired instruction.
+/// The maximum number of instructions that one query examines when it searches for the counterparty's side of a trade.
 const CANDIDATES_MAX: u32 = 100;
 
 /// The result of searching for the counterparty's side of a message.
@@ -45,9 +45,10 @@ pub(in crate::files) enum Counterpart {
     Equal { line: u64, instruction: SettlementReference, others: RelatedLines },
     /// Another unpaired message in the file has the same trade reference but different terms.
     Different { line: u64, mismatch: TradeDifference, legs: Vec<Leg>, date: String },
-    /// The counterparty has matching legs under this different reference.
+    /// The counterparty has instructed the same legs under a different reference. Contains that reference.
     OtherReference(String),
-    /// This third party has proposed a trade to the message's party under the same reference.
+    /// A party other than the expected counterparty has proposed a trade to the message's party under the same
+    /// reference.
     OtherParty(Party),
 }
 
@@ -135,9 +136,9 @@ impl FileIndex {
         )
     }
 
-    /// Finds the line that stops (for example, cancels or holds) a party's proposal, with the instruction that the line
-    /// refers to. A proposal from a table row or an earlier release has no instruction id, so it is found by its trade
-    /// reference.
+    /// Finds the file line that cancels, holds or postpones a party's proposal, and returns it with the proposal's
+    /// instruction id. A proposal from a table row or an older desk version has no instruction id, so it is found by
+    /// its trade reference.
     pub(in crate::files) fn find_stopping_line(
         &self,
         party: &Party,
@@ -169,7 +170,8 @@ impl FileIndex {
         let (party, counterparty) = (own_side.party.as_bytes(), own_side.counterparty.as_bytes());
         let mut opposing = self.query_sides("trade = ? AND party = ?", params![own_side.trade, counterparty])?;
         opposing.extend(self.query_sides("trade = ? AND other = ?", params![own_side.trade, party])?);
-        // Unrelated firms may use the same instruction ids, so without a common id both parties must match.
+        // Require both parties to match unless the message has a common id (`CmonId`), because unrelated firms may use
+        // the same instruction ids.
         opposing.retain(|side| {
             name.has_common_id || (side.party, side.counterparty) == (own_side.counterparty, own_side.party)
         });

@@ -59,8 +59,8 @@ impl FileSession {
         }
     }
 
-    /// Reports an invalid line. A cancellation takes effect even if the rest of its line is unreadable. For any other
-    /// line, the report mentions a proposal that remains open.
+    /// Builds the report for an invalid line. A cancellation takes effect even if the rest of its line is unreadable.
+    /// For any other line, the report says whether an earlier proposal with its reference is still open.
     async fn report_invalid_line(&self, line: &PlannedLine, error: &EngineError, mut report: LineReport) -> LineReport {
         if line.is_cancellation_request() {
             report.description = line.own_reference().map(|it| format!("{} is not cancelled", client::quoted_text(it)));
@@ -136,7 +136,8 @@ impl FileSession {
         Ok(())
     }
 
-    /// Fails if a row may have settled under another reference.
+    /// Fails if a table row may already have settled under another reference: either with different leading zeros, or
+    /// through an ISO 20022 message.
     pub(in crate::files) async fn check_not_settled_under_other_reference(
         &self,
         line: &PlannedLine,
@@ -366,7 +367,7 @@ impl FileSession {
         if let Some(side) = trade.filter(|_| self.properties.has_stops && line.message.is_some()) {
             self.withdraw_stopped_counterparty_proposals(side).await?;
         }
-        // Without the lock, two lines of the same trade could each propose it to the other.
+        // Lock the trade, so that the lines for its two sides cannot both propose it concurrently.
         let references =
             line.identities.iter().map(|name| &name.trade).chain(trade.map(|side| &side.counterparty_reference));
         let lock = self.trade_lock(references);
@@ -399,8 +400,8 @@ impl FileSession {
         Ok(())
     }
 
-    /// Withdraws the counterparty's proposals that another message in the file stops (for example, by a cancellation or
-    /// hold), before this side can accept them.
+    /// Withdraws the counterparty's proposals that are cancelled, held or postponed elsewhere in the file, so that
+    /// `side` cannot accept them.
     async fn withdraw_stopped_counterparty_proposals(&self, side: &TradeSide) -> Result<(), EngineError> {
         let (party, other) = (side.delivered.payer, side.received.payer);
         if self.runner.planner.check_acts_for(&*self.caller, &other).is_err() {
@@ -473,8 +474,8 @@ impl FileSession {
     }
 }
 
-/// Finds the counterparty's matching message in the file. Returns its line number, its name, and the number of any line
-/// that stops it, such as a cancellation.
+/// Finds the counterparty's matching message in the file. Returns the message's line number and identity, and the
+/// number of any line that cancels, holds or postpones the message.
 fn counterpart_of(line: &PlannedLine, side: Option<&TradeSide>) -> Option<(u64, LineIdentity, Option<u64>)> {
     let (Some(Counterpart::Equal { line: number, instruction, others }), [own]) =
         (&line.counterpart, &*line.identities)
@@ -496,7 +497,7 @@ fn sides_of<'a>(line: &'a PlannedLine, plan: &'a LinePlan) -> Vec<LineSide<'a>> 
     line.identities.iter().zip(works).map(|(name, work)| LineSide { name, work }).collect()
 }
 
-/// Converts a line number to the instruction index that the caller records.
+/// Converts a file line number to the index under which the caller records that line's instruction.
 pub(in crate::files) fn instruction_index(line: u64) -> usize {
     saturating::to_usize(line)
 }

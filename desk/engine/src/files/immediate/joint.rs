@@ -1,7 +1,7 @@
 //! Settles a trade in one transaction, if one file acts for both sides and neither side has started the trade.
 //!
-//! A trade that was already started, by an earlier release, at another desk or concurrently, is left to
-//! [`crate::files::matching`]. Both paths use the same references, so only one of them can commit.
+//! If the trade was already started (by an older desk version, at another desk or concurrently), [`super::matching`]
+//! settles it instead. Both paths use the same references, so only one of them can commit.
 
 use std::sync::Arc;
 
@@ -43,7 +43,8 @@ impl FileSession {
                 Ok(true)
             }
             Err(error) if error.is_unknown() => Err(error),
-            // A message stays valid even if the other side cannot deliver, and each side gets its own reason.
+            // Fall back to settling each side separately. An ISO 20022 message stays valid even if the other side
+            // cannot deliver, and each side needs its own failure reason.
             Err(error) if is_concurrent_change(&error) || line.message.is_some() => {
                 matcher.follower().until_current().await?;
                 Ok(false)

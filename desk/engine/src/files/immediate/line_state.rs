@@ -22,7 +22,8 @@ use crate::history::lookup::Lookup;
 use crate::model::instruction::FurtherReferences;
 use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus};
 
-/// The maximum number of instructions of one party for one trade. Each instruction costs the others a lookup.
+/// The maximum number of instructions into which a party can split one trade. Each instruction adds a lookup to the
+/// processing of the others.
 pub(in crate::files) const TRADE_PARTS_MAX: u32 = 100;
 const RELEASES_MISSED_MAX: usize = 100;
 
@@ -33,11 +34,12 @@ pub(in crate::files) struct LineIdentity {
     pub(in crate::files) trade: SettlementReference,
     /// The message's own reference (`TxId`), or `None` for a table row.
     pub(in crate::files) instruction: Option<SettlementReference>,
-    /// Whether the message names its trade with a `CmonId`. If not, `trade` is the message's own reference.
+    /// Whether the message identifies its trade with a common id (`CmonId`). If not, the trade reference is the
+    /// message's own reference.
     pub(in crate::files) has_common_id: bool,
 }
 
-/// A settlement, and the reference by which its party knows it.
+/// A file line's settlement record, with the reference that the line's party used for it.
 #[derive(Debug, Clone)]
 pub(in crate::files) struct LineSettlement {
     pub(in crate::files) reference: SettlementReference,
@@ -89,8 +91,8 @@ impl LineStates {
         Arc::new(Self { journal: Arc::clone(journal), lookup: Arc::clone(lookup) })
     }
 
-    /// Returns the line's settlement, if any. With `may_claim`, a settlement that names no instruction is assigned to
-    /// this line's instruction.
+    /// Returns the settlement that a file line has created, if any. If `may_claim` is set and the settlement has no
+    /// instruction id (`TxId`), it is assigned to this line's instruction in the journal.
     pub(in crate::files) async fn own_settlement(
         &self,
         name: &LineIdentity,
@@ -111,7 +113,7 @@ impl LineStates {
         }))
     }
 
-    /// Whether none of these lines has an open or settled settlement.
+    /// Whether none of the given lines has an open proposal or a completed settlement.
     pub(in crate::files) async fn is_idle(&self, names: &[LineIdentity]) -> Result<bool, EngineError> {
         for name in names {
             let status = self.own_settlement(name, false).await?.map(|settlement| settlement.status());
@@ -138,7 +140,8 @@ impl LineStates {
                 return Ok(Some(LineSettlement { reference: first.unwrap_or(found.reference), record: found.record }));
             }
         }
-        // An earlier release, a table row or a JSON instruction used only the trade reference.
+        // Fall back to the trade reference, which is the only reference that older desk versions, table rows and JSON
+        // instructions use.
         if let Some(claimed) = self.journal.claimed_by([party; 2], instruction).await?.pop() {
             return Ok(self.find_by_reference(party, claimed).await?);
         }
@@ -159,8 +162,8 @@ impl LineStates {
         }
     }
 
-    /// Returns the settlements between `party` and `viewer` under a trade reference, in the order of `party`'s
-    /// instructions.
+    /// Returns the settlements between `party` and `viewer` for one trade reference. There are several, in order, if
+    /// `party` split the trade across instructions.
     pub(in crate::files) async fn trade_parts(
         &self,
         party: Party,
@@ -236,7 +239,8 @@ impl LineStates {
             .await
     }
 
-    /// Returns the references under which to renew a proposal, or `None` unless this desk put it on hold.
+    /// Returns the references under which a held proposal is proposed again, or `None` if this desk did not put the
+    /// proposal on hold.
     pub(in crate::files) async fn release_references(
         &self,
         party: Party,
@@ -248,7 +252,8 @@ impl LineStates {
         if !is_held {
             return Ok(None);
         }
-        // A journal with gaps may be missing some releases.
+        // Search for the first unused `(released N)` suffix, because a journal with gaps may be missing earlier
+        // releases of the hold.
         for count in (earlier_releases + 1..).take(RELEASES_MISSED_MAX) {
             let reference = with_suffix(&settlement.reference, &format!("released {count}"));
             if !self.is_used(party, &reference).await? {
@@ -260,7 +265,8 @@ impl LineStates {
         Ok(None)
     }
 
-    /// Returns the desk's parties in `candidates` that have used `reference`, each with the position of its settlement.
+    /// Returns the parties in `candidates` that have used `reference`, each with the journal position of its
+    /// settlement.
     pub(in crate::files) async fn parties_using(
         &self,
         candidates: &[Party],
@@ -321,7 +327,8 @@ impl LineStates {
     }
 }
 
-/// The reference of an acceptance, if the party's own proposal has used up the first one.
+/// Returns `first` with the suffix `(matched)`. A party accepts a trade under this reference if its own proposal has
+/// already consumed `first`.
 pub(in crate::files) fn matched_reference(first: &SettlementReference) -> SettlementReference {
     with_suffix(first, "matched")
 }
@@ -341,8 +348,8 @@ pub(in crate::files) fn references_of<'a>(
     record.references.iter().filter(move |(by, ..)| *by == party).map(|(_, reference, _)| reference)
 }
 
-/// Whether the party proposed the settlement under this reference, or initiated its swap. A proposal that predates the
-/// retained history shows no reference.
+/// Whether `party` proposed the settlement under `found`'s reference, or initiated it as a swap. Also `true` if no
+/// event has that reference, because the proposal may predate the retained history.
 pub(in crate::files) fn is_proposal_of(party: &Party, found: &LineSettlement) -> bool {
     found.record.event_with_reference(party, &found.reference).is_none_or(|kind| kind == EventKind::Proposed)
         || found.record.is_initiated_by(party, &found.reference)

@@ -5,14 +5,14 @@
 //! own reference   counterparty's proposal
 //! unused          open          ─► accept it
 //! unused          none          ─► propose, and look again
-//! proposed        open, earlier ─► withdraw the own one, then accept theirs
+//! proposed        open, earlier ─► withdraw our proposal, then accept theirs
 //! proposed        none or later ─► wait
 //! ended           open          ─► accept it
 //! held            none          ─► propose the same terms again
 //! ```
-//! If both parties propose concurrently, the log orders the proposals. The later proposer's journal has both once its
-//! own is final, so the later proposer always notices, and the earlier one never withdraws. At most one proposal
-//! settles, because a party accepts only while it has no funds locked itself.
+//! If both parties propose concurrently, the log orders the two proposals. When the later proposal commits, its
+//! proposer's journal contains both, so the later proposer withdraws and the earlier proposer never does. At most one
+//! proposal settles, because a party accepts only while it has no funds locked for the trade.
 
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ use crate::settle::settler::Settler;
 /// concurrent changes.
 const MATCHING_STEPS_MAX: usize = 6;
 
-/// One party's part in a trade or a delivery.
+/// One party's side of the trade or delivery in a file line.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::files) struct LineSide<'a> {
     pub(in crate::files) name: &'a LineIdentity,
@@ -50,7 +50,7 @@ pub(in crate::files) enum SideWork<'a> {
     /// One side of a trade. If the same file has the counterparty's matching side (`has_counterpart`), other proposals
     /// of the counterparty do not count as a mismatch.
     Trade { side: &'a TradeSide, has_counterpart: bool },
-    /// A free-of-payment delivery that a message instructs.
+    /// A free-of-payment delivery requested by an ISO 20022 message.
     Delivery(&'a Instruction, &'a [Leg]),
 }
 
@@ -132,7 +132,8 @@ impl Matcher {
                     return Err(self.mismatch_error(side, &theirs, trade_difference, report).await?);
                 }
             };
-            // A message rereads the result, because another message may have used the same reference at another desk.
+            // An acceptance is the last step for a table row. For an ISO 20022 message, read the result again, because
+            // another message may have used the same reference at another desk.
             let is_last = instruction.action == InstructionAction::Accept && side.name.instruction.is_none();
             match self.settler.settle(Arc::clone(caller), index, instruction).await {
                 Ok(settlement) if is_last => {
@@ -150,8 +151,8 @@ impl Matcher {
         Err(last_error)
     }
 
-    /// Returns the proposal that would start this side of a trade, or `None` if a single-transaction swap cannot
-    /// replace the proposal.
+    /// Returns the proposal that would start this side of a trade, from which the caller builds a single-transaction
+    /// swap. Returns `None` if the trade has already started or cannot settle as a swap.
     pub(in crate::files) async fn first_proposal(&self, LineSide { name, work }: LineSide<'_>) -> Option<Instruction> {
         let SideWork::Trade { side, has_counterpart } = work else { return None };
         let can_swap =
@@ -159,7 +160,8 @@ impl Matcher {
         if !can_swap || self.line_states.own_settlement(name, false).await.ok()?.is_some() {
             return None;
         }
-        // A table row has only one part, so the other side's own reference covers everything that side has done.
+        // For a table row, skip the search for the counterparty's proposals. A row has one instruction per side, and
+        // the other side's reference is checked separately.
         if name.instruction.is_none() {
             return Some(with_references(&side.proposal, self.line_states.unused_references(name).await.ok()?));
         }
@@ -260,7 +262,8 @@ impl Matcher {
         let single_reference = |reference| (reference, FurtherReferences::default());
         Ok(match (own_settlement, theirs) {
             (Some(own_settlement), Some(theirs)) if is_open(&own_settlement) => {
-                // The counterparty cannot find a proposal that has a different reference.
+                // Withdraw our proposal if it does not use the trade reference, because the counterparty could never
+                // find it.
                 let is_hidden_from_counterparty = !name.is_trade_reference(&own_settlement.reference);
                 match is_settled(&theirs)
                     || theirs.record.position < own_settlement.record.position
@@ -391,7 +394,8 @@ fn with_references(
     }
 }
 
-/// Whether the counterparty's proposal has settled against another instruction for the same trade.
+/// Whether the counterparty's proposal `theirs` has already settled against a different instruction for the same trade,
+/// and so cannot match this line.
 fn settled_against_other_part(name: &LineIdentity, side: &TradeSide, theirs: &LineSettlement) -> bool {
     let belongs_to_trade =
         references_of(&theirs.record, &name.party).next().is_some_and(|it| name.is_trade_reference(it));
@@ -401,8 +405,8 @@ fn settled_against_other_part(name: &LineIdentity, side: &TradeSide, theirs: &Li
                 && (belongs_to_trade || instruction_reference(&theirs.record, &name.party).is_some())))
 }
 
-/// Fails if an instruction is resent with a different `CmonId`, or none, so that it is not confirmed as a different
-/// trade.
+/// Fails if an instruction is resent with a different or missing common id (`CmonId`). Otherwise its earlier settlement
+/// would be reported as confirming a different trade.
 fn expect_same_trade(name: &LineIdentity, own_settlement: &LineSettlement) -> Result<(), EngineError> {
     let mut references =
         own_settlement.record.references.iter().map(|(_, reference, _)| reference).chain([&own_settlement.reference]);
@@ -420,8 +424,8 @@ fn expect_same_trade(name: &LineIdentity, own_settlement: &LineSettlement) -> Re
     )))
 }
 
-/// Fails if the counterparty's proposal settled against another of our references. Two trades that name the same
-/// counterparty reference must not both be reported as settled.
+/// Fails if our party accepted the counterparty's proposal under a reference other than this side's. Otherwise two
+/// trades with the same counterparty reference could both be reported as settled.
 fn expect_own_acceptance(side: &TradeSide, settled: &SettlementRecord) -> Result<(), EngineError> {
     let is_own = |reference: &SettlementReference| {
         [&side.reference, &matched_reference(&side.reference)]

@@ -69,8 +69,8 @@ impl FileSession {
         Ok(found.filter(|it| it.record.involves(&leg.receiver) && is_open_or_settled(it)))
     }
 
-    /// Claims the delivery for this receipt and reports it as settled. Returns `false` if another receipt has claimed
-    /// it.
+    /// Assigns the delivery to this receipt instruction and reports the line as settled. Returns `false` if the
+    /// delivery is already assigned to another receipt instruction.
     async fn confirm_delivery(
         &self,
         name: &LineIdentity,

@@ -1,4 +1,4 @@
-//! Lines that are on hold, dated later or cancelled.
+//! Handles the trade file lines that must not settle because they are on hold, future-dated or cancelled.
 //!
 //! ```text
 //! own settlement   hold or later date           cancellation
@@ -6,8 +6,8 @@
 //! open             withdrawn, to be released    withdrawn
 //! settled          settled                      refused
 //! ```
-//! Invariant: such a line is `not due` only if its party has nothing locked for it, and nothing has settled. The ledger decides
-//! between a withdrawal and an acceptance.
+//! Invariant: a line is reported as `not due` only if it has not settled and its party has no funds locked for it. If a
+//! withdrawal races with an acceptance, the ledger decides which commits.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ use crate::instructions::LOCAL_ONLY_NOTICE;
 use crate::model::instruction::{FurtherReferences, Instruction, InstructionAction};
 use crate::model::record::{SettlementStatus, time_text};
 
-/// Why a line is not to be settled.
+/// The reason why a file line must not settle: it is cancelled, on hold or future-dated.
 #[derive(Debug, Clone)]
 pub(in crate::files) struct LineStop {
     reason: LineReason,
@@ -93,7 +93,7 @@ impl FileSession {
             report.local_only = true;
             report.add_remark(LOCAL_ONLY_NOTICE);
         }
-        // A row of a queued file may cancel another row of the same file.
+        // If the file is queued, a cancellation may also refer to another row of the same file with the same reference.
         let has_row = self.queue_mode == QueueMode::Requested
             && line.related_lines.identical.or(line.related_lines.conflicting).is_some();
         let mut is_known = is_in_file || has_row;
@@ -148,8 +148,8 @@ impl FileSession {
         Ok(())
     }
 
-    /// Releases the hold of a due line's own party, and returns whether the line must still wait for the counterparty
-    /// to release its hold.
+    /// Releases any earlier hold by the line's own party, because the line is now due. Returns `true` if the
+    /// counterparty still has the trade on hold.
     pub(in crate::files) async fn awaits_release(
         &self,
         line: &PlannedLine,
@@ -234,7 +234,8 @@ impl FileSession {
         }
         match line_states.own_settlement(name, false).await? {
             Some(own_settlement) if own_settlement.status() == SettlementStatus::Open => Err(still_open_error(failure)),
-            // A reference no longer resolves to an offer that has ended.
+            // Look up the settlement by its terms, because a seller's reference no longer resolves once its offer is
+            // withdrawn.
             None => {
                 let Some(terms) = open.record.terms else { return Ok(None) };
                 let ended = self.runner.journal.find_by_terms(terms).await?;
@@ -244,7 +245,8 @@ impl FileSession {
         }
     }
 
-    /// Returns the lines that `line` stops, and whether it cancels an instruction in its own file.
+    /// Returns the identities of the instructions that `line` cancels, holds or postpones, and whether it cancels an
+    /// instruction in the same file.
     async fn stopped_identities(&self, line: &PlannedLine) -> Result<(Vec<LineIdentity>, bool), EngineError> {
         let party = match line.plan.as_ref().map(|plan| &plan.work) {
             Ok(LineWork::Cancel(party)) => Some(*party),
@@ -269,8 +271,8 @@ impl FileSession {
         Ok((names, is_in_file))
     }
 
-    /// Infers the party of a line that has only a reference: the file's sole owner, or else the owner that has used the
-    /// reference.
+    /// Infers the parties of a line that has only a reference. If the file can belong to only one party, returns that
+    /// party; otherwise returns the candidates that have used the reference.
     pub(in crate::files) async fn reference_owners(&self, text: &str) -> Result<Vec<Party>, Problem> {
         if self.owners.len() == 1 {
             return Ok(self.owners.clone());

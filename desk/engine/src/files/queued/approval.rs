@@ -1,5 +1,5 @@
-//! Decides whether a file needs approval by a second person. The file's totals count, so that splitting an amount
-//! cannot avoid the approval.
+//! Decides whether a file needs approval by a second person. The thresholds apply to the file's totals, so that
+//! splitting an amount across lines cannot avoid the approval.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,8 @@ impl FileSession {
         mut lines: FileLines<SpoolReader>,
     ) -> Result<bool, Problem> {
         let (service, quantity_max) = (&self.runner.instruction_service, Quantity::new(i128::MAX));
-        // Bounded, because it covers only the desk's parties and assets that have an approval threshold.
+        // Sum the deliveries by party and asset. The map stays small, because it covers only the desk's own parties and
+        // the assets that have an approval threshold.
         let mut sums = BTreeMap::<(Party, AssetType), Quantity>::new();
         loop {
             let read;

@@ -19,8 +19,8 @@ use crate::model::record::{OfferReference, SettlementStatus};
 use crate::model::request::{QueuedAction, QueuedRequest};
 
 impl FileSession {
-    /// Whether a new line with this plan would be queued. Only payments, issues and trades can be; other lines are
-    /// single ledger steps or queries.
+    /// Whether a new line with this plan would be queued. Only payments, issues and trades can be queued; other lines
+    /// are single ledger operations or queries.
     pub(in crate::files) fn is_queueable(&self, plan: &LinePlan, due: LineDue) -> bool {
         let has_queueable_action = match &plan.work {
             LineWork::Instruct(it) => matches!(it.action, InstructionAction::Pay | InstructionAction::Issue),
@@ -38,7 +38,7 @@ impl FileSession {
         self.stated_terms(line, plan).ok().map(RowOptions::from_terms)
     }
 
-    /// Returns the terms that the line states, completed with those of the file's earlier amendments.
+    /// Returns the terms that the line states, with omitted fields filled in from earlier amendments in the same file.
     pub(super) fn stated_terms(&self, line: &PlannedLine, plan: &LinePlan) -> Result<StatedTerms, Problem> {
         let day = |field, day: Option<CalendarDay>| {
             day.map(|day| parse_field::<SettlementDate>(field, &day.to_string())).transpose()
@@ -93,7 +93,8 @@ impl FileSession {
             _ => QueuedAction::Pay,
         };
         if action == QueuedAction::Pay && identity.has_common_id && !self.dry_run {
-            // Record the trade reference, which a receipt uses to find the delivery.
+            // Record the delivery's trade reference, so that the counterparty's receipt instruction can find the
+            // delivery.
             self.runner
                 .journal
                 .set_delivery_trade(identity.party, identity.own_reference().clone(), identity.trade.clone())
@@ -120,16 +121,18 @@ impl FileSession {
         }))
     }
 
-    /// Whether the line was already proposed, settled or stopped without being queued.
+    /// Whether the line was already proposed, settled, held or cancelled outside the instruction queue.
     async fn was_started_unqueued(&self, line: &PlannedLine) -> Result<bool, EngineError> {
         let journal = &self.runner.journal;
         for (index, name) in line.identities.iter().enumerate() {
             self.runner.planner.check_acts_for(&*self.caller, &name.party)?;
-            // A line releases only its own party's hold.
+            // Ignore a hold by the line's own party (index 0), because this line releases it. A counterparty's hold
+            // still applies.
             let is_stopped = line.may_be_stopped
                 && (journal.is_cancelled(name.note_id()).await?
                     || (index > 0 && journal.is_awaiting_release(name.note_id()).await?));
-            // an open offer belongs to an instruction that another desk has queued, so a hold has to reach that desk
+            // Queue a held line even if its party already has an open offer. Another desk made that offer from its own
+            // queue, and holds are shared with other desks only through the queue.
             let is_held_offer = |settlement: &LineSettlement| {
                 line.is_held()
                     && settlement.status() == SettlementStatus::Open

@@ -9,18 +9,18 @@ use proto::{Problem, ProblemKind};
 use crate::history::journal::{ClusterIncarnation, HistoryPoint};
 use crate::model::record::SettlementRecord;
 
-/// The number of outputs per page of holdings. Up to `PAGES_MAX` pages per party are searched for an output of the
-/// journal's last event.
+/// The page size for searching a party's holdings for an output that the journal's last event created. At most
+/// `PAGES_MAX` pages are read per party.
 const PAGE_OUTPUTS: u32 = 1_000;
 const PAGES_MAX: usize = 100;
 
-/// How the ledger relates to the journal.
+/// The result of checking whether the ledger's history contains the history recorded in the journal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LedgerContinuity {
     /// The ledger's history contains the journal's head.
     HasHead,
-    /// The ledger has all transactions of the journal's head, but its batches after the last event may be numbered
-    /// differently.
+    /// The ledger contains every transaction up to the journal's head, but the batches after the journal's last event
+    /// may be numbered differently.
     HasTransactions,
     /// The ledger has the journal's last event. Later transactions may have been rolled back.
     HasLastEvent,
@@ -55,7 +55,8 @@ pub(super) async fn check(client: &Client, journal: &JournalEnd, newest: &Head) 
         if journal_head.cluster != newest.cluster || journal_head.size > newest.size {
             return Ok(LedgerContinuity::Diverged);
         }
-        // Checked even within one incarnation, because all disks of a cluster may have been rolled back.
+        // Compare the logs even if the incarnation is unchanged, because all disks of the cluster may have been rolled
+        // back.
         match contains_log(client, newest, journal_head.size, &journal_head.log_root).await? {
             Some(false) => return Ok(LedgerContinuity::Diverged),
             Some(true) | None if is_same_incarnation && journal_head.batch <= newest.batch => {
@@ -92,8 +93,8 @@ async fn has_batch_of(client: &Client, journal_head: &Head, newest: &Head) -> Re
     }
 }
 
-/// Whether the ledger's retained references include the event, with the same log position and time. Returns `None` if
-/// the reference may have been pruned.
+/// Whether looking up the event's reference on the ledger finds the same event, with the same log position and time.
+/// Returns `None` if the reference may have been pruned.
 async fn retains_event(client: &Client, record: &SettlementRecord) -> Result<Option<bool>, Problem> {
     let Some((party, reference, given_to)) = record.references.last() else { return Ok(None) };
     let is_readable = || record.parties().into_iter().any(|party| client.can_read_for(&party));
@@ -104,9 +105,9 @@ async fn retains_event(client: &Client, record: &SettlementRecord) -> Result<Opt
     let is_retained = status.found.iter().chain(&status.ended).any(|(event, head)| {
         (event.transaction, event.sequence, head.log_time) == (record.transaction, record.sequence(), record.time)
     });
-    // A record that was built from the ledger's state has no exact time.
+    // Exclude a record that was imported from the ledger's state (batch 0), because it has no exact time to compare.
     let is_own_reference = *given_to == record.event && record.batch > 0;
-    // the read itself may have revealed that a party is blocked
+    // Check read access again, because the query may have revealed that the ledger blocks the party's reads.
     let is_conclusive = is_readable() && status.forgotten.is_none() && (status.found.is_none() || is_own_reference);
     Ok((is_retained || is_conclusive).then_some(is_retained))
 }
@@ -141,7 +142,8 @@ pub(crate) async fn retained_history_start(client: &Client) -> Result<HistoryPoi
             Err(problem) => Err(problem),
         };
         match first {
-            // the records of a private ledger do not say where their batch begins
+            // On a private ledger, use the end of the batch, because the visible records do not show where the batch
+            // begins.
             Ok(Update { head, .. }) if client.is_known_private() => return Ok(HistoryPoint::after_head(&head)),
             Ok(Update { head, records, .. }) => {
                 let sequence = records.first().map_or(head.size, |first| first.sequence);

@@ -1,7 +1,7 @@
 //! Recovers the open proposals after a journal gap from the ledger's state, which is never pruned.
 //!
-//! The state is newer than the events that the journal has yet to read, so the state is used only for facts that those
-//! events will not supply.
+//! The ledger's current state already reflects events that the journal has not read yet. The state is therefore used
+//! only for facts that those events will not supply.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -113,8 +113,8 @@ fn releases_all_allocations(event: &SettlementEvent, record: &SettlementRecord) 
         || record.allocations.iter().all(|allocation| event.allocations.contains(allocation))
 }
 
-/// Removes the allocations that have ended and that no upcoming event will report. Returns `None` if the record is
-/// unchanged.
+/// Removes the allocations that are no longer locked on the ledger from a proposal's record. Keeps an allocation if an
+/// unread event will report its release. Returns `None` if the record is unchanged.
 async fn without_ended_allocations(
     client: &Client,
     mut record: SettlementRecord,
@@ -130,7 +130,8 @@ async fn without_ended_allocations(
         TermsStatus::Rejected(by) => (EventKind::Rejected, Some(by)),
         TermsStatus::Withdrawn(by) => (EventKind::Withdrawn, Some(by)),
         TermsStatus::Expired(Some(by)) => (EventKind::Expired, Some(by)),
-        // a proposal to which nothing is locked has the status `unknown`
+        // No closing transaction is known, so leave the event as `Proposed`. Without allocations, the record then has
+        // the status `unknown`.
         TermsStatus::Open | TermsStatus::Expired(None) | TermsStatus::Unknown => (EventKind::Proposed, None),
     };
     let mut upcoming_events = Vec::new();
@@ -148,7 +149,8 @@ async fn without_ended_allocations(
                 .any(|event| event.kind == EventKind::Settled || event.allocations.contains(allocation))
     });
     if record.allocations.is_empty() {
-        // An upcoming event concerns funds that were locked later, and says nothing about these allocations.
+        // Ignore a closing event that the journal has yet to read. That event concerns funds that were locked later,
+        // not these allocations.
         let (event, transaction) = ended_by
             .filter(|_| upcoming_events.is_empty())
             .map_or((EventKind::Proposed, record.transaction), |by| (end, by));
@@ -157,7 +159,8 @@ async fn without_ended_allocations(
     Ok((record.allocations.len() < previous_count).then_some(record))
 }
 
-/// Adds the allocations that were locked to the record's terms during a gap. Returns `None` if the record is unchanged.
+/// Adds the allocations of `proposal` that the record is missing because the journal did not receive their events.
+/// Returns `None` if the record is unchanged.
 fn with_missing_allocations(mut record: SettlementRecord, proposal: &Proposal) -> Option<SettlementRecord> {
     let locked = proposal.allocations.iter().filter_map(allocation_of);
     let missing: Vec<_> = locked.filter(|locked| !record.allocations.contains(locked)).collect();
@@ -166,7 +169,8 @@ fn with_missing_allocations(mut record: SettlementRecord, proposal: &Proposal) -
     is_changed.then_some(record)
 }
 
-/// Builds the record of a proposal as of its last allocation, from that allocation's event if the ledger still has it.
+/// Builds a proposal's journal record as of its last allocation. Uses that allocation's event if the ledger has not
+/// pruned it.
 async fn proposal_record(
     client: &Client,
     proposal: &Proposal,

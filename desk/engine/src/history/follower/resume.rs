@@ -49,7 +49,9 @@ impl Follower {
             );
             self.journal.record_credential_lapse(party, next).await.map_err(journal_failed)?;
         }
-        // Once the current keys of an unreadable party arrive, the journal will need the party's whole history.
+        // If the desk cannot read one of its own parties, record that read access was lost at the beginning of the
+        // ledger, unless a loss is already recorded. The party's whole history is then backfilled once its current keys
+        // are installed.
         for party in unreadable.into_iter().filter(|party| self.names.is_own(party)) {
             self.names.mark_unfollowed(&party);
             if self.journal.credential_lapse_point(party).await.map_err(journal_failed)?.is_none() {
@@ -65,7 +67,8 @@ impl Follower {
         if parties.is_empty() {
             (followed.head, next) = (Some(newest), HistoryPoint::after_head(&newest));
         }
-        // Open both streams first, because pruning continues in the meantime.
+        // Open the streams of new and past events before doing anything slow, because the ledger keeps pruning in the
+        // meantime.
         let (events, mut retained_from) = self.retained_events(next.batch, &parties).await?;
         let (next_batch, added) = (next.batch.max(retained_from.batch), &parties - &followed.parties);
         let mut past_events = None;
@@ -136,10 +139,12 @@ impl Follower {
         };
         let point = followed.head.as_ref().map(HistoryPoint::after_head);
         let point = point.or(end.last_event.as_ref().map(HistoryPoint::after_event)).unwrap_or(HistoryPoint::BEGINNING);
-        // Earlier releases did not record the cluster.
+        // Do not treat a missing incarnation as a change if the histories match, because older desk versions did not
+        // record it.
         let is_first_start = previous_incarnation.is_none()
             && matches!(continuity, LedgerContinuity::HasHead | LedgerContinuity::HasTransactions);
-        // a cluster that has just been formed may have had neither incarnation nor keys
+        // Do not treat a reconnection to the same history as a change of incarnation. A newly formed cluster may have
+        // had no incarnation id or node keys to compare.
         let is_uninterrupted = self.is_verified() && continuity == LedgerContinuity::HasHead;
         if is_same_incarnation != Some(true) && !is_first_start && !is_uninterrupted {
             self.journal.end_incarnation(point.position()).await.map_err(journal_failed)?;
@@ -147,14 +152,14 @@ impl Follower {
         Ok(point)
     }
 
-    /// Opens the event stream of `parties` at batch `from`. If that batch was pruned, the stream starts with the
-    /// retained history, at the returned point.
+    /// Opens the event stream of `parties` at batch `from`. If that batch was pruned, the stream starts at the oldest
+    /// retained batch instead, and the returned point marks that start.
     async fn retained_events(
         &self,
         from: u64,
         parties: &BTreeSet<Party>,
     ) -> Result<(EventBatches, HistoryPoint), Problem> {
-        // An empty list would select all parties.
+        // Watch the placeholder party if there are no parties, because an empty list would select all parties.
         let watched: Vec<Party> =
             parties.iter().copied().chain(parties.is_empty().then_some(self.placeholder_party)).collect();
         let mut retained_from = HistoryPoint::BEGINNING;
@@ -169,7 +174,8 @@ impl Follower {
         }
     }
 
-    /// Computes the gaps that the journal will have once it resumes at `next`, or at the start of the retained history.
+    /// Computes the ranges of history that the journal will be missing if it resumes at `next`, given that the ledger
+    /// retains history only from `retained_from`.
     async fn gaps_at(
         &self,
         followed: &FollowedLedger,
@@ -192,7 +198,8 @@ impl Follower {
         let cause = if next == beginning { GapCause::NewJournal } else { GapCause::Pause };
         let mut gaps = vec![gap(cause, next, retained_from, parties.clone())];
         gaps.push(match self.is_verified() {
-            // A newly generated key has no history, and a party that signs elsewhere is followed only from now on.
+            // For parties added while the desk is running, record missing history only if they sign externally. A key
+            // that the desk has just generated has no history.
             true => gap(GapCause::AddedParty, beginning, next, keyless(&added)),
             false if old.is_empty() => gap(GapCause::NewJournal, beginning, pruned_end, added),
             false => gap(GapCause::AddedParty, beginning, pruned_end, added),
@@ -220,8 +227,8 @@ impl Follower {
         self.backfill(events, missed).await
     }
 
-    /// Backfills the events up to the end of `gap`. If there are any, records the gap, because readers may already have
-    /// moved past them.
+    /// Backfills past events into the journal, up to the end of `gap`. If there are any such events, also records
+    /// `gap`, because the journal's readers may already have moved past their positions.
     async fn backfill(&self, events: EventBatches, gap: JournalGap) -> Result<(), Interruption> {
         let (until, mut gap) = (gap.until.batch, Some(gap));
         tracing::info!(until, "reading the history of newly added parties");

@@ -1,4 +1,4 @@
-//! Adopted proposals, which the journal imports from the ledger's state because their events are missing.
+//! Imports open proposals into the journal from the ledger's state, if the journal is missing their events.
 //!
 //! The ledger's state has no references. However, the nonce of terms that a desk or wallet proposed is a hash of the
 //! proposer's reference, so the first query with that reference recovers it.
@@ -27,13 +27,13 @@ impl Journal {
         self.run_unverified(write).await.map(|()| _ = self.adoption_count.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Returns how many times [`Self::adopt`] has run.
+    /// Returns how many times open proposals have been imported from the ledger's state since startup.
     pub(crate) fn adoption_count(&self) -> u64 {
         self.adoption_count.load(Ordering::Relaxed)
     }
 
-    /// Corrects settlement records from the ledger's state. A settlement that has ended gets a new event, at a free
-    /// position before `gap_end`. For any other settlement, the last record is replaced.
+    /// Corrects settlement records to match the ledger's state. If a settlement has ended, adds an event at an unused
+    /// position before `gap_end`. Otherwise replaces the settlement's last record.
     pub(crate) async fn correct_records(&self, records: Vec<SettlementRecord>, gap_end: u64) -> Result<(), Problem> {
         let write = move |tables: &JournalTables<'_>| {
             let (transaction, mut free_position) =
@@ -58,7 +58,7 @@ impl Journal {
         self.run_unverified(write).await
     }
 
-    /// The last records of all settlements that are open.
+    /// Returns the latest record of each open proposal.
     pub(crate) async fn open_proposals(&self) -> Result<Vec<SettlementRecord>, Problem> {
         let query = "SELECT record FROM events WHERE status = 'open' ORDER BY position";
         self.run_unverified(move |tables| {
@@ -67,7 +67,8 @@ impl Journal {
         .await
     }
 
-    /// Like [`Self::find_by_terms`], but works before the journal is verified. Used by the follower.
+    /// Finds a settlement by the id of its terms, even if the journal has not been verified against the ledger yet.
+    /// Used by the follower.
     pub(crate) async fn find_by_terms_unverified(&self, terms: TermsId) -> Result<Option<SettlementRecord>, Problem> {
         self.run_unverified(move |tables| tables.find_by_terms(&terms)).await
     }
@@ -75,12 +76,14 @@ impl Journal {
 
 impl JournalTables<'_> {
     fn adopt(&self, mut record: SettlementRecord) -> Result<()> {
-        // One transaction may have made several proposals, whose event indexes are unknown.
+        // Use the next free position, because one transaction may have made several proposals, and their event indexes
+        // are unknown.
         while self.event_at(record.position)?.is_some() {
             record.position += 1;
         }
         let (position, terms) = (sql_integer(record.position), record.terms.as_ref().map(TermsId::as_bytes));
-        // The record's time may be only an upper bound, and the `time` column must never decrease.
+        // For a record built from the ledger's state, reuse the preceding event's time. The record's own time is only
+        // an upper bound, and the `time` column must never decrease.
         let query = "SELECT time FROM events WHERE position < ? ORDER BY position DESC LIMIT 1";
         let time = match record.is_from_state() {
             true => self.connection.query_row(query, [position], |row| row.get(0)).optional()?.unwrap_or(0),
@@ -99,8 +102,8 @@ impl JournalTables<'_> {
         Ok(())
     }
 
-    /// Attaches `reference` to the adopted proposal that `party` made under that reference. Returns whether such a
-    /// proposal exists.
+    /// Adds `reference` to a proposal that was imported from the ledger's state without one. The proposal is identified
+    /// by its nonce, which is derived from `party`'s reference. Returns whether a proposal was found.
     pub(super) fn attach_reference(&self, party: &Party, reference: &SettlementReference) -> Result<bool> {
         if !self.has_unnamed_proposals.load(Ordering::Relaxed) {
             return Ok(false);
@@ -122,7 +125,8 @@ impl JournalTables<'_> {
         transaction.commit().map(|()| true)
     }
 
-    /// Attaches `reference` to the adopted proposals that any party made under that reference.
+    /// Adds `reference` to any party's proposal that was imported from the ledger's state, if the proposal's nonce was
+    /// derived from that reference.
     pub(super) fn attach_reference_for_all_parties(&self, reference: &SettlementReference) -> Result<()> {
         if !self.has_unnamed_proposals.load(Ordering::Relaxed) {
             return Ok(());

@@ -43,7 +43,8 @@ pub(super) fn open(disk: &dyn DeskDisk, path: &Path, set_aside_at: Option<LogTim
         }
         1 => {
             normalised_references::add_alias_rows(connection)?;
-            // The outbox of a format 1 journal, and the cursors that it has issued, belong to its own history.
+            // When upgrading from format 1, mark the existing outbox and all previously issued cursors as valid for
+            // this journal.
             connection.execute("UPDATE origin SET is_outbox_own = 1, plain_until = ?", [i64::MAX]).map(drop)
         }
         _ => Ok(()),
@@ -65,7 +66,7 @@ fn create(disk: &dyn DeskDisk, path: &Path) -> Result<(), DeskFault> {
         checkpoint(&connection)
     };
     fill().map_err(|fault| DeskFault::file(&new, fault))?;
-    // SQLite would apply the log of a deleted journal to the new one
+    // Move aside any write-ahead log left by a deleted journal, because SQLite would apply it to the new journal.
     rename(disk, path, &path.with_extension("deleted.sqlite"))?;
     rename(disk, &new, path)
 }

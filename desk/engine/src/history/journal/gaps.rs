@@ -23,12 +23,13 @@ pub struct HistoryPoint {
     pub batch: u64,
     /// The log position of the first transaction after this point.
     pub sequence: Sequence,
-    /// A log time between the transactions before this point and those after it, inclusive.
+    /// A log time that is no earlier than any transaction before this point, and no later than any transaction after
+    /// it.
     pub time: LogTime,
 }
 
 impl HistoryPoint {
-    /// Before the first batch.
+    /// The start of the ledger's history, before the first batch.
     pub const BEGINNING: Self = Self { batch: 1, sequence: Sequence::new(0), time: LogTime::ZERO };
 
     pub(crate) const fn after_head(head: &Head) -> Self {
@@ -53,11 +54,12 @@ pub enum GapCause {
     NewJournal,
     /// The ledger pruned these batches while the desk was not following it.
     Pause,
-    /// The parties were added later.
+    /// The affected parties were added to the desk after these batches, so their earlier events were not read.
     AddedParty,
     /// The journal was written by an earlier version that did not record gaps. It may be complete.
     NotRecorded,
-    /// A proposal from an earlier gap was withdrawn or has expired here, and its legs are not known.
+    /// A proposal that the journal had missed was withdrawn or expired at this point. Its legs are unknown, so the
+    /// event could not be recorded.
     UnknownProposal,
     /// These events were backfilled after a party or read credential was added, so a reader may already have moved past
     /// them.
@@ -96,14 +98,15 @@ pub struct JournalGap {
 }
 
 impl JournalGap {
-    /// Whether a payment, proposal or acceptance of this party may be missing.
+    /// Whether the journal may be missing a payment, proposal or acceptance of `party` because of this gap.
     pub fn may_hide_reference_of(&self, party: &Party) -> bool {
         !matches!(self.cause, GapCause::UnknownProposal | GapCause::AddedPast) && self.parties.contains(party)
     }
 }
 
 impl Journal {
-    /// Returns the journal's gaps, sorted by start. A gap is listed before the journal has any event after the gap.
+    /// Returns the ranges of history that the journal is missing, sorted by start. Each range is published before any
+    /// later event is added to the journal.
     pub fn gaps(&self) -> Arc<Vec<JournalGap>> {
         Arc::clone(&self.gaps.borrow())
     }
@@ -112,8 +115,8 @@ impl Journal {
         self.change_gaps(move |tables| tables.add_gap(&gap)).await
     }
 
-    /// Records, as a zero-length gap, the point from which a party is not followed because its read credential is no
-    /// longer valid.
+    /// Records the point at which the desk stopped following a party because its read credential became invalid. The
+    /// point is stored as a [`JournalGap`] of zero length.
     pub(crate) async fn record_credential_lapse(&self, party: Party, at: HistoryPoint) -> Result<(), Problem> {
         self.add_gap(JournalGap { from: at, until: at, cause: GapCause::AddedPast, parties: [party].into() }).await
     }
@@ -124,7 +127,7 @@ impl Journal {
         self.run_unverified(move |tables| Ok(tables.gap_rows()?.into_iter().rfind(is_lapse).map(|row| row.from))).await
     }
 
-    /// Accepts the operator's assertion that the earlier release that wrote the journal missed no events.
+    /// Accepts the operator's assertion that the older desk version that wrote this journal did not miss any events.
     pub async fn assume_history_complete(&self) -> Result<(), Problem> {
         self.change_gaps(|tables| {
             let mut unrecorded = tables.gaps()?.into_iter().filter(|gap| gap.cause == GapCause::NotRecorded);
@@ -133,7 +136,8 @@ impl Journal {
         .await
     }
 
-    /// Runs a job that may change the gaps, and publishes the new gaps before any later job runs.
+    /// Runs a database job that may change the journal's gaps (ranges of missing events), and publishes the new list
+    /// before any later job runs.
     pub(super) async fn change_gaps(
         &self,
         job: impl FnOnce(&JournalTables<'_>) -> Result<()> + Send + 'static,
@@ -159,7 +163,8 @@ impl JournalTables<'_> {
         Ok(gaps)
     }
 
-    /// Inserts a gap, replacing any shorter version of the same gap that an interrupted startup left behind.
+    /// Records a range of missing events, replacing any shorter version of the range that an interrupted startup left
+    /// behind.
     pub(super) fn add_gap(&self, gap: &JournalGap) -> Result<()> {
         let name = canonical_bytes(&(gap.from.sequence, gap.cause, &gap.parties));
         let row = (blake3::hash(&name).as_bytes().to_vec(), canonical_bytes(gap));

@@ -23,8 +23,8 @@ pub(crate) struct ClusterIncarnation {
 }
 
 impl ClusterIncarnation {
-    /// Whether both describe the same incarnation. Returns `None` if neither the incarnation ids nor the members decide
-    /// it.
+    /// Whether `self` and `other` are the same cluster incarnation. Returns `None` if an incarnation id is missing and
+    /// the two have no member in common.
     pub(crate) fn is_same(&self, other: &Self) -> Option<bool> {
         match self.incarnation.zip(other.incarnation) {
             _ if self.cluster != other.cluster => Some(false),
@@ -33,7 +33,8 @@ impl ClusterIncarnation {
         }
     }
 
-    /// Returns the tag that identifies this incarnation in cursors that do not point to an event.
+    /// Returns a short hash of this incarnation. A cursor that does not point to an event includes this hash to
+    /// identify its ledger.
     pub(crate) fn tag(&self) -> u64 {
         crate::model::position::tag_of(&match self.incarnation {
             Some(incarnation) => canonical_bytes(&(self.cluster, incarnation)),
@@ -68,7 +69,7 @@ impl Journal {
         self.run_unverified(write).await
     }
 
-    /// Records that the journal's earlier history may differ from the ledger's from `position` onwards.
+    /// Records that the cluster's previous incarnation has ended, so that its history is valid only up to `position`.
     pub(crate) async fn end_incarnation(&self, position: u64) -> Result<(), Problem> {
         let write = move |tables: &JournalTables<'_>| {
             let transaction = tables.connection.unchecked_transaction()?;
@@ -93,7 +94,7 @@ impl Journal {
         self.change_gaps(write).await
     }
 
-    /// Whether the incarnation with this tag has the same history as the journal up to `position`.
+    /// Whether the cluster incarnation whose short hash is `tag` has the same history as the journal up to `position`.
     pub(crate) async fn shares_history(&self, tag: u64, position: u64) -> Result<bool, Problem> {
         let query = "SELECT 1 FROM lives WHERE tag = ? AND until >= ?";
         self.run(move |tables| {
@@ -102,8 +103,8 @@ impl Journal {
         .await
     }
 
-    /// Returns the position below which the untagged cursors of an earlier release refer to this journal's history, or
-    /// `None` if the journal never had format 1.
+    /// Returns the position below which legacy cursors are valid for this journal. Older desk versions issued these
+    /// cursors, which do not identify their ledger. Returns `None` if the journal never had format 1.
     pub(crate) async fn untagged_positions_until(&self) -> Result<Option<u64>, Problem> {
         let query = "SELECT plain_until FROM origin WHERE plain_until IS NOT NULL";
         let read =
@@ -111,7 +112,8 @@ impl Journal {
         Ok(self.run_unverified(read).await?.map(i64::unsigned_abs))
     }
 
-    /// Whether the transactions in the outbox were built for this history, by the desk that wrote this journal.
+    /// Whether the outbox belongs to this journal: its transactions were built by the same desk, for the same ledger
+    /// history.
     pub(crate) async fn owns_outbox(&self) -> Result<bool, Problem> {
         self.run(|tables| tables.connection.query_row("SELECT is_outbox_own FROM origin", [], |row| row.get(0))).await
     }

@@ -1,4 +1,4 @@
-//! Finds the references that differ from a number only in their leading zeros, which spreadsheets drop.
+//! Finds numeric references that differ only in their leading zeros, because spreadsheets often drop those zeros.
 
 use ledger::{Party, SettlementReference};
 use proto::Problem;
@@ -8,7 +8,7 @@ use super::Journal;
 use super::tables::JournalTables;
 use crate::model::record::SettlementRecord;
 
-/// The greatest width to which a number is padded with zeros in the search.
+/// The maximum number of digits to which a numeric reference is zero-padded when searching for its variants.
 const DIGITS_MAX: usize = 24;
 
 impl Journal {

@@ -12,8 +12,9 @@ use super::Journal;
 const REFERENCES_MAX: usize = 100;
 
 impl Journal {
-    /// Records that a proposal is on hold. It may be proposed again as long as its number of releases still equals
-    /// `release_count`.
+    /// Records that a proposal was withdrawn because of a hold, so that it may be proposed again on release.
+    /// `release_count` is the number of earlier releases. It is stored so that the record permits only one more
+    /// release.
     pub(crate) async fn set_held(&self, proposal: NoteId, release_count: u32) -> Result<(), Problem> {
         self.run(move |tables| {
             let mut insert = tables.connection.prepare_cached("INSERT OR IGNORE INTO held VALUES (?, ?)")?;
@@ -46,7 +47,7 @@ impl Journal {
         .await
     }
 
-    /// Records that a party has held or postponed these references, or has released them.
+    /// Marks the references as held or postponed by their party, or clears that mark when the party releases them.
     pub(crate) async fn set_awaiting_release(&self, references: [NoteId; 2], is_stopped: bool) -> Result<(), Problem> {
         self.run(move |tables| {
             let statement = match is_stopped {
@@ -66,14 +67,15 @@ impl Journal {
         .await
     }
 
-    /// Whether any reference is cancelled or waits for its release.
+    /// Whether the journal records any reference as cancelled, held or postponed.
     pub(crate) async fn has_holds_or_cancellations(&self) -> Result<bool, Problem> {
         let query = "SELECT 1 FROM cancelled UNION ALL SELECT 1 FROM unreleased";
         self.run(|tables| tables.connection.prepare_cached(query)?.exists([])).await
     }
 
-    /// Returns the instruction of `party` that has claimed the settlement with `reference_owner`'s reference. If there
-    /// is none, `new_claimant` claims the settlement.
+    /// Returns which of `party`'s instructions a settlement belongs to. The settlement is identified by
+    /// `reference_owner` and `reference`. If it belongs to no instruction yet, it is first assigned to `new_claimant`,
+    /// if given.
     pub(crate) async fn claim(
         &self,
         [party, reference_owner]: [Party; 2],
@@ -98,7 +100,8 @@ impl Journal {
         Ok(self.query_references(query, vec![party, reference_owner], reference).await?.pop())
     }
 
-    /// Returns the references of `reference_owner` whose settlements an instruction of `party` has claimed.
+    /// Finds the settlements that belong to one of `party`'s instructions, and returns the references that
+    /// `reference_owner` used for them.
     pub(crate) async fn claimed_by(
         &self,
         [party, reference_owner]: [Party; 2],
@@ -148,7 +151,8 @@ impl Journal {
         .await
     }
 
-    /// The first results of a query that takes a party, a reference, and perhaps another party.
+    /// Runs an SQL query and returns at most [`REFERENCES_MAX`] references. The query's parameters are the first party,
+    /// `reference`, and optionally a second party.
     async fn query_references(
         &self,
         query: &'static str,

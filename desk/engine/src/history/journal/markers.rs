@@ -1,4 +1,5 @@
-//! An in-memory index of the names of the journal's markers, so that a payment without markers needs no database query.
+//! An in-memory index of the journal's markers, which are the on-ledger records through which desks share holds and
+//! cancellations. With the index, a payment that has no marker needs no database query.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +16,7 @@ pub(crate) struct MarkerIndex(Mutex<Markers>);
 #[derive(Debug)]
 struct Markers {
     names: BTreeMap<Party, BTreeSet<[u8; NAME_BYTES]>>,
-    /// Each party's marker names, in insertion order.
+    /// The names of each party's markers (on-ledger records of holds and cancellations), in insertion order.
     insertion_order: BTreeMap<Party, Vec<[u8; NAME_BYTES]>>,
     last_added_at: Instant,
 }
@@ -48,12 +49,14 @@ impl MarkerIndex {
         self.0.lock().names.get(party).is_some_and(|names| names.contains(name))
     }
 
-    /// Returns a party's marker at `index`, in insertion order.
+    /// Returns the name of the party's marker (on-ledger record of a hold or cancellation) at `index`, in insertion
+    /// order.
     pub(crate) fn nth(&self, party: &Party, index: usize) -> Option<[u8; NAME_BYTES]> {
         self.0.lock().insertion_order.get(party)?.get(index).copied()
     }
 
-    /// Returns when the last marker was added. Every marker in the journal had committed by that time.
+    /// Returns when a marker (on-ledger record of a hold or cancellation) was last added to the index. Every marker in
+    /// the journal had committed by that time.
     pub(crate) fn last_added_at(&self) -> Instant {
         self.0.lock().last_added_at
     }

@@ -16,7 +16,8 @@ impl JournalTables<'_> {
     pub(super) fn index_reference(&self, party: &Party, reference: &SettlementReference, position: i64) -> Result<()> {
         let mut insert = self.connection.prepare_cached("INSERT OR IGNORE INTO given VALUES (?, ?, ?)")?;
         let row = params![reference.as_str(), party.as_bytes(), position];
-        // the name of a pruned marker can be used again, and the new marker counts
+        // Let a marker (on-ledger record of a hold or cancellation) replace an existing row, because its name can be
+        // reused after the ledger has pruned the earlier marker.
         let is_marker = reference.as_str().starts_with(MARKER_PREFIX);
         if insert.execute(row)? == 0 && (is_marker || self.is_alias_row(party, reference)?) {
             self.connection.execute("INSERT OR REPLACE INTO given VALUES (?, ?, ?)", row)?;
@@ -27,7 +28,8 @@ impl JournalTables<'_> {
         Ok(())
     }
 
-    /// Whether the row of this reference is an alias, which points to a look-alike reference or to an offer.
+    /// Whether the index row for `reference` is only an alias that does not appear on the ledger. An alias is the
+    /// normalised form of another reference, or the instruction reference of a seller's offer.
     fn is_alias_row(&self, party: &Party, reference: &SettlementReference) -> Result<bool> {
         let query = "SELECT record FROM given JOIN events USING (position) WHERE reference = ? AND party = ?";
         let record: Option<SettlementRecord> = self.query_one(query, params![reference.as_str(), party.as_bytes()])?;
@@ -43,7 +45,7 @@ pub(super) fn normalised_alias(reference: &str) -> Option<String> {
     Some(plain_text(reference)).filter(|plain| plain != reference && !plain.is_empty()).map(Into::into)
 }
 
-/// Adds the alias rows to a journal of format 1. Idempotent.
+/// Indexes each reference of a format 1 journal under its normalised form too. The migration is idempotent.
 pub(super) fn add_alias_rows(connection: &Connection) -> Result<()> {
     for (table, value) in [("given", "position"), ("forgotten", "sent")] {
         let mut unusual = connection.prepare(&format!(

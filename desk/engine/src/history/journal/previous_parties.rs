@@ -1,4 +1,5 @@
-//! Reads the parties that an existing journal has followed, for a desk that has not stored their name bindings yet.
+//! Reads the list of followed parties from an existing journal. Needed for a data directory that does not yet record
+//! which party each name refers to.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -20,7 +20,8 @@ use crate::model::record::{SettlementRecord, first_position_of};
 #[derive(Debug, Clone)]
 pub(crate) struct ArchivedProof {
     pub(crate) proof: TransactionProof,
-    /// Not stored if empty, so that the rows of parties without a policy keep their format.
+    /// The signed statements of the signing policies that authorised the transaction. An empty list is not serialised,
+    /// so that the stored format is unchanged for parties without a policy.
     pub(crate) statements: Vec<SignedPolicyStatement>,
 }
 
@@ -56,14 +57,14 @@ impl ProofStage {
     }
 }
 
-/// A transaction that a proof stage has not processed yet.
+/// A transaction whose receipt or attestations the desk has yet to archive.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PendingProof {
     pub(crate) transaction: TransactionId,
     pub(crate) sequence: Sequence,
     pub(crate) batch: u64,
-    /// The number of attestations in the stored proof, or `None` if no proof is stored. A disputed proof counts as
-    /// having zero.
+    /// The number of attestations in the stored proof, or `None` if no proof is stored. The count is zero if the proof
+    /// has a REFUTED or INCONCLUSIVE verdict.
     pub(crate) attestations: Option<u16>,
 }
 
@@ -77,8 +78,9 @@ impl Journal {
         self.run(move |tables| tables.proof_at(sequence)).await
     }
 
-    /// Returns the next transactions for `stage`, at most `limit`. The attestation stage never overtakes the receipt
-    /// stage. `skip_to` overrides the stage's stored position.
+    /// Returns up to `limit` transactions whose receipts or attestations, depending on `stage`, have yet to be fetched.
+    /// Attestations are fetched only after receipts. `skip_to` overrides the saved log position at which fetching
+    /// resumes.
     pub(crate) async fn pending_proofs(
         &self,
         stage: ProofStage,
@@ -88,7 +90,8 @@ impl Journal {
         self.run(move |tables| tables.pending_proofs(stage, skip_to, limit)).await
     }
 
-    /// Stores proofs, and advances `stage` to the log position `next`.
+    /// Stores proofs, and saves `next` as the log position at which fetching resumes for `stage` (receipts or
+    /// attestations).
     pub(crate) async fn store_proofs(
         &self,
         stage: ProofStage,
@@ -123,7 +126,7 @@ impl JournalTables<'_> {
         let mut from = skip_to.map_or(stored, |sequence| sql_integer(first_position_of(sequence)));
         let until = if stage == ProofStage::Receipts { i64::MAX } else { receipts };
         let mut pending = Vec::new();
-        // one look-up for each transaction, which may have hundreds of events
+        // Read only the first event of each transaction, because a transaction may have hundreds of events.
         let query = "SELECT record FROM events WHERE position >= ? AND position < ? ORDER BY position LIMIT 1";
         while pending.len() < limit
             && let Some(record) = self.query_one::<SettlementRecord>(query, [from, until])?

@@ -21,7 +21,7 @@ const SCANNED_ROWS_MAX: usize = 10_000;
 /// same terms repeatedly.
 const HISTORY_EVENTS_MAX: i64 = 16;
 
-/// Which settlements to find. All conditions that are given must hold.
+/// The conditions of a settlement search. A settlement must satisfy every condition that is set.
 #[derive(Debug, Clone, Default)]
 pub struct SettlementFilter {
     /// Matches only the settlements that the caller may see.
@@ -30,7 +30,7 @@ pub struct SettlementFilter {
     pub party: Option<Party>,
     /// Matches settlements that move this asset.
     pub asset: Option<AssetType>,
-    /// Matches settlements for which any party used this reference, or a look-alike.
+    /// Matches settlements for which any party used this reference, or a reference that looks identical.
     pub reference: Option<SettlementReference>,
     /// Matches settlements in which any party's reference contains this text.
     pub reference_part: Option<ReferencePart>,
@@ -48,8 +48,8 @@ pub struct SettlementFilter {
 /// A substring to search for in references, ignoring letter case and look-alike characters.
 #[derive(Debug, Clone)]
 pub struct ReferencePart {
-    /// The text as entered, in upper case like `normalised`. Both are needed, because a substring may normalise to a
-    /// different script than the whole reference.
+    /// The search text in upper case, with look-alike characters unchanged. The normalised text alone is not enough,
+    /// because a substring may normalise to a different alphabet than the whole reference does.
     written: String,
     normalised: String,
 }
@@ -115,26 +115,26 @@ impl AmountFilter {
 /// A request for one page of search results.
 #[derive(Debug, Clone, Default)]
 pub struct JournalSearch {
-    /// Which settlements to find.
+    /// The conditions that the results must satisfy.
     pub filter: SettlementFilter,
     /// The position at which the previous page ended.
     pub after: Option<u64>,
     /// Whether to return results in descending order of position.
     pub newest_first: bool,
-    /// Whether to find every event instead of each settlement's last one.
+    /// Whether to return every event of each settlement, instead of only its last event.
     pub all_events: bool,
     /// The maximum number of records to return.
     pub limit: usize,
 }
 
-/// The result of a search.
+/// One page of journal search results.
 #[derive(Debug, Default)]
 pub struct JournalPage {
     /// The matching records.
     pub records: Vec<SettlementRecord>,
     /// The last position that was scanned.
     pub end: Option<u64>,
-    /// Whether more rows remain to be scanned after `end`.
+    /// Whether more rows remain to be scanned after this page.
     pub has_more: bool,
 }
 
@@ -161,7 +161,7 @@ impl JournalTables<'_> {
     pub(super) fn search(&self, search: &JournalSearch) -> Result<JournalPage> {
         let JournalSearch { filter, after, newest_first, all_events, .. } = search;
         filter.reference.iter().try_for_each(|reference| self.attach_reference_for_all_parties(reference))?;
-        // Both bounds are exclusive.
+        // Convert the time range to a range of positions, in which both `low` and `high` are exclusive.
         let mut low =
             filter.since.map(|since| self.first_position_since(since)).transpose()?.map_or(-1, |first| first - 1);
         let mut high = filter.until.map(|until| self.first_position_since(until)).transpose()?.unwrap_or(i64::MAX);
@@ -216,7 +216,7 @@ impl JournalTables<'_> {
             .collect()
     }
 
-    /// The last events of the settlement that has an event at this position, oldest first.
+    /// Finds the settlement of the event at `position`, and returns that settlement's most recent events, oldest first.
     pub(super) fn history_of(&self, position: u64) -> Result<Vec<SettlementRecord>> {
         let query =
             "SELECT record FROM events WHERE position = ?1 OR terms = (SELECT terms FROM events WHERE position = ?1)

@@ -63,7 +63,7 @@ pub(super) const SCHEMA_V2: &str = "
     CREATE INDEX deliveries_by_trade ON deliveries (party, trade);
 ";
 
-/// The head up to which the journal has followed the ledger, and the parties followed.
+/// The journal's progress: the last ledger head that it has recorded, and the parties whose events it records.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct FollowedLedger {
     pub(crate) head: Option<Head>,
@@ -74,7 +74,7 @@ pub(crate) struct FollowedLedger {
 #[derive(Debug)]
 pub(super) enum ReferenceState {
     Unused,
-    /// The reference is used by this settlement, shown in its current state.
+    /// The reference has been used. Contains the current state of its settlement.
     Used(Box<SettlementRecord>),
     /// The reference was submitted in this transaction, whose outcome the ledger has pruned.
     OutcomePruned(TransactionId),
@@ -119,24 +119,27 @@ impl JournalTables<'_> {
         transaction.commit().map(|()| has_new_gap)
     }
 
-    /// Rewinds proof fetching, so that it covers events that are backfilled before existing events.
+    /// Moves the proof archiver's saved position back, so that it also fetches proofs for the backfilled events in
+    /// `batches`.
     fn rewind_proof_fetching(&self, batches: &[BatchEvents]) -> Result<()> {
         let Some(first) = batches.iter().flat_map(|batch| &batch.events).next() else { return Ok(()) };
         let query = "UPDATE proved SET receipts = min(receipts, ?1), attestations = min(attestations, ?1)";
         self.execute(query, [sql_integer(SettlementRecord::position_of(first))])
     }
 
-    /// Records a gap if a refund's terms are not in the journal and may have been proposed during a gap. A refund does
-    /// not reveal its terms, so its event cannot be stored either. Returns whether a gap was recorded.
+    /// Records a [`JournalGap`] for a refund whose proposal the journal may have missed. The refund's event cannot be
+    /// stored either, because it does not include the proposal's legs. Returns whether a gap was recorded.
     fn record_unknown_proposal(&self, refund: &SettlementEvent, head: &Head) -> Result<bool> {
-        // The journal has every proposal of the desk's parties that was still open when the ledger's state was read.
+        // Ignore refunds after the last import of open proposals, because that import added every proposal of the
+        // desk's parties that was still open.
         let query = "SELECT 1 FROM origin WHERE adopted_at >= ?";
         if !self.connection.prepare_cached(query)?.exists([sql_integer(head.batch)])?
             || refund.terms.map(|terms| self.find_by_terms(&terms)).transpose()?.flatten().is_some()
         {
             return Ok(false);
         }
-        // The proposal's counterparty is unknown, so the gap covers every party that has a gap.
+        // The proposal's counterparty is unknown, so attribute the missing event to every party whose history is
+        // incomplete.
         let parties = self.gaps()?.into_iter().flat_map(|gap| gap.parties).collect();
         let from = HistoryPoint { batch: head.batch, sequence: refund.sequence, time: head.log_time };
         let until = HistoryPoint { batch: head.batch + 1, sequence: refund.sequence.plus(1), ..from };
@@ -148,7 +151,8 @@ impl JournalTables<'_> {
         if previous.as_ref().is_some_and(|newest| newest.position >= SettlementRecord::position_of(event)) {
             return Ok(());
         }
-        // Terms can settle again once the ledger has pruned them, and that counts as a separate settlement.
+        // Start a new settlement if these terms have already settled, because terms can settle again once the ledger
+        // has pruned them.
         let previous = previous.filter(|it| it.status() != SettlementStatus::Settled || event.references.is_empty());
         let superseded = previous.as_ref().map(|previous| previous.position);
         let Some(record) = SettlementRecord::after_event(previous, event, head.into()) else { return Ok(()) };
@@ -165,7 +169,8 @@ impl JournalTables<'_> {
         self.index_offer(&record)
     }
 
-    /// Maps a seller's own reference to its offer while the offer is open, and permanently once it has settled.
+    /// Indexes an offer under the seller's instruction reference. The entry is removed if the offer ends without
+    /// settling.
     fn index_offer(&self, record: &SettlementRecord) -> Result<()> {
         let Some((seller, seller_reference)) = OfferReference::seller_reference_of(record) else { return Ok(()) };
         match record.status() {

@@ -2,10 +2,11 @@
 
 use client::{AddressBook, DecimalAmount};
 
-/// Only spaces within this many bytes are tried as the end of the issuer's name. No valid `SYMBOL@ISSUER` is longer.
+/// An upper bound on the length of `SYMBOL@ISSUER` in bytes. It limits the search for the space that separates the
+/// asset from the number.
 const ASSET_BYTES_MAX: usize = 256;
 
-/// The number and the asset of `5 USD@Bank 24` or `USD@Bank 24 5`.
+/// Splits an amount into its number and its asset, which may come in either order: `5 USD@Bank 24` or `USD@Bank 24 5`.
 pub(super) fn split<'a>(book: &AddressBook, text: &'a str) -> Result<(&'a str, &'a str), &'static str> {
     let syntax = "write a number, a space and an asset, such as 1000.50 USD";
     let (text, is_space) = (text.trim(), char::is_whitespace);
@@ -25,7 +26,7 @@ pub(super) fn split<'a>(book: &AddressBook, text: &'a str) -> Result<(&'a str, &
     match (valid.next(), valid.next()) {
         (Some(_), Some(_)) => Err("is ambiguous, because two issuers match: write the number first"),
         (Some(only), None) => Ok(*only),
-        // The caller reports which part is invalid.
+        // No split is valid, so return the most plausible split and let the caller report which part is invalid.
         (None, _) => {
             known.last().copied().or(text.rsplit_once(is_space).map(|(asset, number)| (number, asset))).ok_or(syntax)
         }

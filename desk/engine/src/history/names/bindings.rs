@@ -16,8 +16,8 @@ pub(super) struct NameBindings {
     /// The bindings, keyed by [`AddressBook::name_key`].
     names: BTreeMap<String, NameBinding>,
     pub(super) issuers: BTreeMap<Symbol, Party>,
-    /// Parties whose keys went missing before the desk started recording name bindings. Any name may have belonged to
-    /// them.
+    /// The parties whose keys went missing before the desk started recording party names. Their names are therefore
+    /// unknown.
     pub(super) lost_parties: BTreeSet<Party>,
 }
 

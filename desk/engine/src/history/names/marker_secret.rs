@@ -1,6 +1,8 @@
-//! Finds and stores the secret with which a party's desks name and encrypt its holds and cancellations.
+//! Finds and stores a party's marker secret. The party's desks use this secret to name and encrypt markers, which are
+//! the on-ledger records of holds and cancellations.
 //!
-//! Invariant: a desk never uses a second secret for a party, because that would hide the markers of the first.
+//! Invariant: a desk never switches to a different secret for a party, because it could then no longer find the holds
+//! and cancellations that were recorded with the first secret.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,11 +15,13 @@ use proto::{Problem, ProblemKind};
 use super::Names;
 use super::party_keys::public_keys;
 
-/// The subdirectory of the data directory that holds the desk's copies of marker secrets.
+/// The subdirectory of the data directory that stores each party's marker secret, which encrypts the party's on-ledger
+/// holds and cancellations.
 pub(super) const DIRECTORY: &str = "marker-secrets";
 
 impl Names {
-    /// The secret from the party file, from the desk's own copy, or from the founding key.
+    /// Returns the secret that encrypts the party's on-ledger holds and cancellations. The secret comes from the party
+    /// file or the desk's stored copy, or else is derived from the founding key.
     pub(crate) async fn marker_secret(&self, party: &Party) -> Result<[u8; 32], Problem> {
         let keys = self.keys_of(party).ok_or_else(|| refusal("the desk holds no key for the party"))?;
         let (in_file, opened) = {
@@ -27,7 +31,8 @@ impl Names {
         if is_injected(InjectedBug::MarkerSecretRederived) && in_file.is_some() {
             return Ok(*blake3::hash(&ledger::identifier::canonical_bytes(&public_keys(&opened))).as_bytes());
         }
-        // the founding key yields a different secret on each ledger
+        // Include the cluster id in the file name, because the secret derived from the founding key differs on each
+        // ledger.
         let name = format!("{}.{}", party.address(), self.client.cluster().await?.identity.cluster);
         let path = self.secrets_directory.join(&name);
         let stored = keys.marker_secret.get().copied().or_else(|| self.stored_secret(&path));

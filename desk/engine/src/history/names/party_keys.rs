@@ -1,5 +1,5 @@
-//! The signer of one of the desk's parties. Strategies hold the same signer for the desk's lifetime, even when its keys
-//! are rotated.
+//! The signer for one of the desk's parties. The signer object stays the same across key rotations, because the
+//! contention strategies keep it for the desk's lifetime.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, MutexGuard, OnceLock, Weak};
@@ -17,7 +17,8 @@ use crate::base::keys::KeyService;
 
 pub(super) struct PartyKeys {
     party: Party,
-    /// The founding key from the key service. It still yields the marker secret after it is retired.
+    /// The party's founding key, from the key service. Even after a rotation, it is used to derive the secret that
+    /// encrypts the party's on-ledger holds and cancellations.
     pub(super) founding_key: Option<Arc<dyn Signer>>,
     pub(super) marker_secret: OnceLock<[u8; 32]>,
     names: Weak<Names>,
@@ -26,31 +27,32 @@ pub(super) struct PartyKeys {
 
 pub(super) struct KeyState {
     pub(super) signer: Arc<dyn Signer>,
-    /// The policy with which the keys were last compared.
+    /// The id of the party's signing policy when the desk last checked its keys against the ledger.
     pub(super) policy: Option<PolicyId>,
-    /// The last valid party file. `keys` holds the file's keys that could be opened, by source.
+    /// The most recently loaded valid party file, which lists the party's current keys.
     pub(super) file: Option<PartyFile>,
     pub(super) keys: BTreeMap<String, Arc<dyn KeySigner>>,
-    /// The cached rollback check: the party file's last policy change and the ledger's revision, and whether the ledger
-    /// was missing that change.
+    /// The cached result of checking whether the party's last signing policy change was rolled back on the ledger, as
+    /// `((change hash, ledger's policy revision), was rolled back)`.
     pub(super) rollback_check: Option<((Hash, u64), bool)>,
     /// The errors from the party file's keys that could not be opened.
     faults: Vec<String>,
-    /// The entries of `faults` that concern keys in an HSM.
+    /// The errors from the party file's HSM keys that could not be opened.
     hsm_open_faults: Vec<String>,
-    /// The policy under which the keys were selected.
+    /// The id of the signing policy that was in force when the keys were loaded from the party file.
     selection_policy: Option<PolicyId>,
     /// Why the desk cannot act for the party, with the remedy.
     pub(super) blocked_reason: Option<String>,
     pub(super) access: ReadAccess,
 }
 
-/// Whether the journal receives the party's events. On a private ledger, that takes a current key.
+/// Whether the desk can read a party's events into the journal. On a private ledger, reading requires one of the
+/// party's current keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReadAccess {
     Current,
     Lost,
-    /// The desk has a key again, but the journal may still be missing events, including holds.
+    /// The desk can read the party's events again, but the journal may still be missing some of them, including holds.
     Regained,
 }
 
@@ -86,7 +88,8 @@ impl PartyKeys {
         self.state.lock()
     }
 
-    /// Signs with the keys of this file from now on, except admin and recovery keys. Blocks on the key service.
+    /// Loads the keys that a party file lists, except admin and recovery keys, and signs with them from now on. Blocks
+    /// on the key service.
     pub(super) fn load(&self, client: &Client, service: &dyn KeyService, file: PartyFile) {
         let current = client.known_policy(&self.party);
         let (id, policy) = current.as_ref().map(|state| (state.id, &state.policy)).unzip();
@@ -108,7 +111,7 @@ impl PartyKeys {
             if public.is_some_and(is_unneeded) {
                 continue;
             }
-            // a key file may have been replaced
+            // Reuse only HSM keys that are already open. Always reopen a key file, because it may have been replaced.
             let cached = opened
                 .get(&source.to_string())
                 .filter(|key| source.is_in_hsm() && public.is_none_or(|it| it == key.public_key()));
@@ -143,8 +146,8 @@ impl PartyKeys {
         keys.iter().filter_map(|key| key.known_fault()).chain(unopened).collect()
     }
 
-    /// Reloads the keys if the client has seen a newer policy, which it reads after a node has refused a signature. Returns whether
-    /// it did.
+    /// Reloads the keys if the client has seen a newer signing policy, and returns whether they were reloaded. The
+    /// client fetches the policy after a node refuses a signature.
     async fn reload_if_policy_changed(&self) -> bool {
         let Some(names) = self.names.upgrade() else { return false };
         let is_outdated = names.client.known_policy(&self.party).map(|state| state.id) > self.state().policy;

@@ -79,7 +79,7 @@ impl Names {
              or under Parties in the web UI",
             self.book().party_text(party)
         ));
-        // not 401, which would tell the caller to sign in again
+        // Return `Forbidden` rather than HTTP 401, which would tell the caller to sign in again.
         Err(Problem { kind: proto::ProblemKind::Forbidden, ..CredentialRefusal::Needed.into_problem(reason) })
     }
 

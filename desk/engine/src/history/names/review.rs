@@ -16,7 +16,7 @@ use ledger::{Party, Symbol};
 
 use super::bindings::{NameBinding, NameBindings};
 
-/// Advice for a name that the desk keeps bound to its old party.
+/// The advice that tells an operator how to reassign a name that is still bound to its previous party.
 pub(super) const REBINDING_ADVICE: &str =
     "To reassign the name, enter the new party's address under that name in the address book";
 
@@ -25,11 +25,11 @@ pub(super) const REBINDING_ADVICE: &str =
 pub struct NameWarning {
     /// The name, symbol or party that the warning concerns.
     pub subject: WarningSubject,
-    /// What has happened, and what to do.
+    /// The warning message, which describes the problem and how to resolve it.
     pub text: String,
 }
 
-/// What a warning is about.
+/// The party name, asset symbol or party that a [`NameWarning`] concerns.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WarningSubject {
     /// A name of a party.
@@ -40,11 +40,11 @@ pub enum WarningSubject {
     Party(Party),
 }
 
-/// The current sources of names, which a review compares with the stored bindings.
+/// The current keys, externally signing parties and address book, which are compared with the stored name bindings.
 pub(super) struct NameSources<'a> {
     /// The party of each key, by key name.
     pub(super) keys: &'a BTreeMap<String, Party>,
-    /// The parties that are known to sign elsewhere.
+    /// The parties that sign externally, so that the desk needs no keys for them.
     pub(super) external_parties: &'a BTreeSet<Party>,
     /// Reads the address book file, and adds its entries to the given book.
     pub(super) read_book: &'a dyn Fn(AddressBook) -> io::Result<AddressBook>,
@@ -54,7 +54,7 @@ pub(super) struct NameSources<'a> {
 pub(super) struct NameReview {
     pub(super) book: AddressBook,
     pub(super) bindings: NameBindings,
-    /// Warnings about bindings that have changed since the previous review.
+    /// Warnings about names and symbols whose bindings differ from the stored bindings.
     pub(super) changes: Vec<NameWarning>,
     /// Warnings that persist until an operator resolves them.
     pub(super) open_issues: Vec<NameWarning>,
@@ -66,7 +66,8 @@ impl NameSources<'_> {
         let book = self.build_book(previous, &parties_with_keys)?;
         let (bindings, changes) = self.update_bindings(previous, &book, &parties_with_keys);
         if bindings.lost_parties.is_empty() && !previous.lost_parties.is_empty() {
-            // No lost parties remain, so review again to bind the key names that were withheld.
+            // Reconcile again, now that no party with a missing key has an unknown name. The first run left new key
+            // names unbound, because they might have belonged to such a party.
             return self.review(&bindings).map(|second_review| NameReview { changes, ..second_review });
         }
         let open_issues = self.open_issues(&bindings, &book, &parties_with_keys);
@@ -82,12 +83,13 @@ impl NameSources<'_> {
         }
         let with_missing = |mut book: AddressBook| {
             for binding in bindings.own_bindings().filter(|binding| !parties_with_keys.contains(&binding.party)) {
-                // An entry in the address book file takes precedence.
+                // Ignore a name conflict, because an entry in the address book file takes precedence.
                 drop(book.name_party(&binding.name, binding.party));
             }
             book
         };
-        // an asset in the file may name an issuer whose key is missing
+        // If reading fails, retry with the names of parties whose keys are missing, because an asset in the file may
+        // have one of them as its issuer.
         let read =
             (self.read_book)(trusted.clone()).or_else(|fault| (self.read_book)(with_missing(trusted)).or(Err(fault)));
         read.map(with_missing).map_err(|fault| match (self.read_book)(AddressBook::default()) {

@@ -1,8 +1,8 @@
 //! Follows key rotations: reloads the party files, and compares their keys with the signing policies on the ledger.
 //!
-//! A party is *blocked* while the desk does not have the party's spend quorum or marker secret. The party's
-//! instructions are refused or wait. On a private ledger, the desk also stops sending a revoked read credential, which
-//! would make the reads of all other parties fail.
+//! A party is *blocked* while the desk does not have enough of the party's spend keys, or the secret that encrypts its
+//! holds and cancellations. A blocked party's instructions are refused or wait. On a private ledger, the desk also
+//! stops sending a revoked read credential, which would make the reads of all other parties fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,7 +22,8 @@ use super::Names;
 use super::party_keys::{PartyKeys, ReadAccess};
 use crate::base::error::EngineError;
 
-/// How long a refresh waits for a key service, so that a hung service cannot hide a pending recovery.
+/// How long a key refresh waits for the key service. The timeout ensures that a hung service cannot keep the desk from
+/// noticing a pending key recovery on the ledger.
 const KEY_SERVICE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The suffix of the message for a party that is blocked by an unavailable HSM. Unlike a missing key, this condition is
@@ -30,13 +31,15 @@ const KEY_SERVICE_TIMEOUT: Duration = Duration::from_secs(5);
 const HSM_RETRY_SUFFIX: &str = ". The desk resumes when the token works again";
 
 impl Names {
-    /// Reloads the party files, and blocks or unblocks parties. Returns the policies of all followed parties. Call it regularly.
+    /// Reloads the party files, and updates which parties the desk can act for. Returns the signing policies of all
+    /// followed parties. Must be called periodically.
     pub async fn refresh_keys(&self) -> Result<Arc<[PolicyStatus]>, Problem> {
         self.policies.fetch(Box::pin(self.compare_with_ledger())).await
     }
 
-    /// Resumes following the parties that a restore hold no longer blocks. Call this regularly. It is separate from
-    /// [`Self::refresh_keys`], because signing a read credential may wait for a refresh.
+    /// Resumes following the parties that the ledger blocked after a restore from backup and has since unblocked. Must
+    /// be called periodically. This is separate from [`Self::refresh_keys`], because signing a read credential may wait
+    /// for a key refresh.
     pub async fn recheck_blocks(&self) {
         let parties: Vec<Party> =
             self.followed.borrow().iter().copied().filter(|it| self.client.is_known_blocked(it)).collect();
@@ -60,7 +63,8 @@ impl Names {
                     found.push((status, self.assess_keys(&keys, status, is_rolled_back).await, keys));
                 }
             }
-            // a whole rotation may have happened between reading the files and reading the ledger
+            // Check a second time before blocking a party, because a key rotation may have completed between reading
+            // the files and reading the ledger.
             let blocks_new_party = found.iter().any(|(_, (blocked_reason, _), keys)| {
                 blocked_reason.is_some() && keys.state().blocked_reason.is_none()
             });
@@ -74,7 +78,8 @@ impl Names {
         }
     }
 
-    /// While a party file is invalid or missing, its last valid content stays in use.
+    /// Reloads the party files from the key service. While a file is invalid or missing, its last valid content stays
+    /// in use.
     fn reload_party_files(&self) {
         let Some(mut reported) = self.file_faults.try_lock() else { return };
         let (mut files, mut faults) = (Vec::new(), Vec::new());
@@ -102,7 +107,8 @@ impl Names {
         }
     }
 
-    /// Whether the ledger is missing the last policy change in the party file. Other changes may have replaced it.
+    /// Whether the party file's last signing policy change is missing from the ledger. Compares change hashes, because
+    /// other changes may have taken its place after a rollback.
     async fn is_rolled_back(&self, keys: &PartyKeys, status: &PolicyStatus) -> Result<bool, Problem> {
         let last = keys.state().file.as_ref().and_then(|file| Some(file.changes.last()?.change.hash()));
         let Some(last) = last else { return Ok(false) };
@@ -117,7 +123,8 @@ impl Names {
         Ok(is_lost)
     }
 
-    /// Returns why the desk cannot act for a party, and whether it holds a key that may read.
+    /// Checks the desk's keys against a party's signing policy. Returns the reason why the desk cannot act for the
+    /// party, if any, and whether any of the keys may read the party's data.
     async fn assess_keys(
         &self,
         keys: &PartyKeys,
@@ -178,12 +185,13 @@ impl Names {
         let (party, is_revoked) = (&status.party, !can_read && self.client.is_known_private());
         let is_lost = is_revoked || self.client.is_known_blocked(party);
         if is_revoked {
-            // Repeat this on every refresh, because a newly opened strategy registers its signer again.
+            // Unregister the revoked signer on every refresh, because a newly opened contention strategy registers it
+            // again.
             self.client.stop_reading_for(party);
         }
         let mut state = keys.state();
         if std::mem::replace(&mut state.policy, status.id()) != status.id() && state.file.is_none() {
-            // the policy may still include the founding key
+            // Without a party file, sign with the founding key under the new policy, which may still include that key.
             state.signer = Arc::new(PolicySigner::new(&self.client, *party, state.signer.key_signers()));
         }
         let has_access_changed = is_lost != (state.access == ReadAccess::Lost);
@@ -206,7 +214,8 @@ impl Names {
         }
     }
 
-    /// Records that the journal continues without one of the desk's parties. The client may notice a revocation before a refresh does.
+    /// Records that the journal has stopped receiving the events of one of the desk's parties. The follower calls this
+    /// because the client may notice a revoked key before [`Self::refresh_keys`] does.
     pub(crate) fn mark_unfollowed(&self, party: &Party) {
         let is_refused = self.client.known_policy(party).is_some() || self.client.is_known_blocked(party);
         if let Some(keys) = self.keys_of(party).filter(|_| is_refused) {
@@ -260,12 +269,12 @@ impl Names {
         parties.iter().any(|party| self.blocked_reason(party).is_some())
     }
 
-    /// Whether the party is the desk's own, and is not blocked.
+    /// Whether the party belongs to this desk, and the desk currently has the keys and secrets needed to sign for it.
     pub(crate) fn can_act_for(&self, party: &Party) -> bool {
         self.is_own(party) && self.blocked_reason(party).is_none()
     }
 
-    /// Subscribes to a counter that increases whenever a party is blocked or unblocked.
+    /// Subscribes to a counter that increases whenever the desk loses or regains the ability to sign for a party.
     pub(crate) fn watch_key_changes(&self) -> watch::Receiver<u64> {
         self.key_changes.subscribe()
     }

@@ -21,7 +21,7 @@ use crate::model::record::SettlementRecord;
 /// `transfer` is the net effect of a transaction without a reference, such as a wallet's payment or issue. `unknown` is
 /// like `transfer`, but falls in a gap of the desk's journal, so the transaction may have had a reference. `gap` is the
 /// net change in batches that the ledger pruned before the desk had read them.
-// The encoding is part of the movement store's format.
+// Do not reorder the variants, because their encoding is stored in the movement database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 #[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
@@ -61,7 +61,7 @@ pub struct Movement {
     pub asset: AssetType,
     /// The signed change in the free and locked balances.
     pub change: AssetBalance,
-    /// The other party, if an event names it.
+    /// The counterparty of the movement, if a journal event identifies it.
     pub counterparty: Option<Party>,
     /// The party's own reference.
     pub reference: Option<SettlementReference>,
@@ -89,16 +89,21 @@ impl Movement {
     }
 }
 
-/// The movements of one party in one transaction, or in a gap. The encoding is part of the movement store's format.
+/// The balance movements of one party in one transaction, or its net change over a gap of pruned history. The encoding
+/// is part of the movement store's format.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Posting {
-    /// The log time of the batch. For a gap, the time at which the gap ends.
+    /// The log time of the transaction's batch or, for a posting that summarises pruned history, the end of the pruned
+    /// range.
     pub time: LogTime,
-    /// The transaction's log position. For a gap, the first log position after the gap.
+    /// The transaction's log position or, for a posting that summarises pruned history, the first log position after
+    /// the pruned range.
     pub sequence: Sequence,
-    /// The transaction's batch. For a gap, the first batch after the gap.
+    /// The transaction's batch or, for a posting that summarises pruned history, the first batch after the pruned
+    /// range.
     pub batch: u64,
-    /// The transaction's id. `None` for a gap, or if the ledger pruned the batch before the desk could fetch the id.
+    /// The transaction's id. It is `None` if the posting summarises pruned history, or if the ledger pruned the batch
+    /// before the desk could fetch the id.
     pub transaction: Option<TransactionId>,
     /// The party's movements. Never empty.
     pub movements: Vec<Movement>,
@@ -135,12 +140,13 @@ impl BatchEffects {
         self.output_count
     }
 
-    /// Adds the next update. Earlier updates must have covered all outputs of these parties that were created before
-    /// `first`.
+    /// Adds the outputs of `parties` that a ledger update created or consumed. Earlier updates must have covered all
+    /// their outputs from before log position `first`.
     pub(super) fn add_update(&mut self, update: &Update, first: Sequence, parties: &BTreeSet<Party>) {
         let is_held = |output: &LiveOutput| parties.contains(&output.contract.holder());
         let consumed = update.consumed.iter().filter(|consumed| is_held(&consumed.output));
-        // an output that its own batch has consumed need not be listed as created
+        // Also look for new outputs among the consumed outputs, because `created` may omit an output that was consumed
+        // in the same batch.
         let created = update.created.iter().chain(consumed.clone().map(|consumed| &consumed.output));
         let created = created.filter(|output| is_held(output) && output.place.sequence >= first);
         let created: BTreeMap<_, _> = created.map(|output| (output.place, output)).collect();
@@ -158,9 +164,11 @@ impl BatchEffects {
         }
     }
 
-    /// Adds an event, also for a party whose legs offset each other, so that it has no output in the transaction.
+    /// Attaches a journal event to its transaction, for each of `parties` that the event involves. This includes a
+    /// party that has no output in the transaction because its legs offset each other.
     pub(super) fn add_event(&mut self, event: &SettlementRecord, parties: &BTreeSet<Party>) {
-        // a payment without a reference is a `transfer`, whether or not the node has reported it
+        // Ignore the event of a payment without a reference, so that the payment is always classified as a `transfer`,
+        // whether or not the node reported an event.
         let has_terms_or_reference = event.terms.is_some() || !event.references.is_empty();
         for party in event
             .parties()
@@ -178,7 +186,7 @@ impl BatchEffects {
         self.transactions.values().filter(|effect| effect.id.is_none()).map(|effect| effect.batch).collect()
     }
 
-    /// Fills in transaction ids from an update that includes records.
+    /// Fills in the missing transaction ids from the transaction records in a ledger update.
     pub(super) fn fill_transaction_ids(&mut self, update: &Update) {
         for record in &update.records {
             self.transactions.entry(record.sequence).and_modify(|effect| effect.id = Some(record.transaction));

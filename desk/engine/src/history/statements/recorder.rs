@@ -1,8 +1,8 @@
 //! Records the ledger's updates in the movement store. Runs in the background, and never blocks payments.
 //!
-//! The recorder works in rounds. Each round starts from the store's state, so it can be cancelled at any time. The
-//! parties that are up to date share one stream. Concurrently, the parties that are behind are backfilled, and the net
-//! change of each gap is computed from the ledger's state.
+//! The recorder runs in a loop. Each iteration starts from the store's state, so it can be cancelled at any time. The
+//! parties that are up to date share one update stream. Concurrently, the parties that are behind are backfilled, and
+//! the net change over each gap of pruned history is computed from the ledger's state.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,20 +25,22 @@ use crate::history::holdings::Holdings;
 use crate::history::journal::{HistoryPoint, Journal};
 use crate::history::names::Names;
 
-/// How long movements are buffered before a commit, unless a statement needs them. Far below the shortest retention
-/// period of 10 s.
+/// How long movements are buffered before a database commit, unless a statement needs them sooner. The interval is far
+/// below the ledger's shortest retention period of 10 s.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(500);
-/// The interval at which progress without movements is saved. It can be long, because lost progress is simply reread.
+/// How often the stream position is saved while there are no movements. The interval can be long, because unsaved
+/// batches are simply read again.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// The number of outputs that triggers a commit. The last batch may exceed it.
+/// The number of buffered outputs that triggers a database commit. A commit may contain more, because a batch is never
+/// split.
 const COMMIT_OUTPUTS_MAX: usize = 20_000;
 /// The number of events per read from the journal. Each read blocks instructions from using the journal.
 const EVENTS_PER_READ: usize = 256;
-/// How long a node may send nothing although there are further batches. A node is silent while it searches old batches,
-/// so the timeout doubles after each attempt that receives nothing, up to about an hour.
+/// The initial timeout for an update stream that sends nothing although newer batches exist. A node is silent while it
+/// searches old batches, so the timeout doubles after each attempt that receives nothing, up to about an hour.
 const IDLE_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 const IDLE_TIMEOUT_DOUBLINGS_MAX: u32 = 11;
-/// How long a commit waits for the journal, while the stream is not read.
+/// How long a database commit waits for the journal to catch up. The update stream is not read during the wait.
 const JOURNAL_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// The pause after a disk failure. It is long because every such failure is logged.
@@ -46,8 +48,8 @@ const DISK_RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 type Updates = BoxStream<'static, Result<Update, Problem>>;
 
-/// The ledger's head before the desk accepted its first instruction, and the parties followed at that time. A key that
-/// is generated later has no history.
+/// The starting point for recording movements: the ledger's head and the followed parties before the desk accepted its
+/// first instruction. A party whose key is generated later has no history to backfill.
 #[derive(Debug)]
 pub(crate) struct RecordingStart {
     head: Head,
@@ -57,11 +59,11 @@ pub(crate) struct RecordingStart {
 /// The batches and parties for which statements can be generated.
 #[derive(Debug, Default)]
 pub(super) struct RecordedMovements {
-    /// The last batch that the store has.
+    /// The last batch that is committed to the movement store.
     pub(super) batch: u64,
-    /// The parties that are recorded up to `batch`, and whose balances are all known.
+    /// The parties whose movements are recorded up to `batch`, and whose balances are all known.
     pub(super) parties: BTreeSet<Party>,
-    /// Why the last round has failed, until the next one makes progress.
+    /// The error that last interrupted recording. It is cleared when recording makes progress again.
     pub(super) problem: Option<Problem>,
 }
 
@@ -74,7 +76,8 @@ pub(super) struct Recorder {
     holdings: Arc<Holdings>,
     pub(super) store: MovementStore,
     pub(super) recorded: watch::Sender<RecordedMovements>,
-    /// The batch that a caller most recently started waiting for.
+    /// The batch number that a caller most recently asked to have recorded. That batch is committed to the store
+    /// without the usual delay.
     awaited_batch: watch::Sender<u64>,
     /// The number of consecutive stream timeouts, for the up-to-date parties and for the parties that are behind.
     consecutive_timeouts: [AtomicU32; 2],
@@ -84,12 +87,12 @@ pub(super) struct Recorder {
 struct StreamProgress {
     mode: RecordingMode,
     parties: Arc<BTreeSet<Party>>,
-    /// The tag of the cluster's incarnation.
+    /// The hash that identifies the cluster's incarnation.
     incarnation: u64,
-    /// The point up to which the store is committed. `next` is the point that the stream has reached.
+    /// The point in the ledger's history up to which movements are committed to the store.
     stored: HistoryPoint,
     next: HistoryPoint,
-    /// The head just before `next`. `effects` holds the changes between `stored` and `next`.
+    /// The ledger head of the last update that was read from the stream, or `None` if no update awaits a commit.
     head: Option<Head>,
     effects: BatchEffects,
 }
@@ -139,8 +142,8 @@ impl Recorder {
         }
     }
 
-    /// Requests that `batch` be committed as soon as it is read, and waits for the commit. With a party, also waits
-    /// until the party's balances are known.
+    /// Waits until the movements of `batch` are stored, and asks the recorder to store them without delay. If `party`
+    /// is given, also waits until its balances are known.
     pub(super) async fn until_recorded(&self, batch: u64, party: Option<&Party>) {
         self.awaited_batch.send_replace(batch);
         let is_recorded = |recorded: &RecordedMovements| {
@@ -154,7 +157,7 @@ impl Recorder {
         loop {
             match self.client.position(Consistency::Linearizable).await {
                 Ok(head) => return RecordingStart { head, parties: self.names.watch_followed().borrow().clone() },
-                // The follower reports the outage.
+                // Retry without logging, because the journal's `Follower` already reports the outage.
                 Err(_problem) => sleep(RETRY_PAUSE).await,
             }
         }
@@ -171,7 +174,8 @@ impl Recorder {
         }
     }
 
-    /// Runs one round of recording. Returns `Ok` if the next round should start immediately.
+    /// Records movements until the followed parties change, a backfill completes or pruned history is skipped. Returns
+    /// `Ok` if recording should restart immediately.
     async fn run_round(&self, start: &RecordingStart) -> Result<(), Problem> {
         let (head, incarnation) = (
             start.head,
@@ -202,14 +206,15 @@ impl Recorder {
         };
         let changed = async { drop(watched.wait_for(|parties| *parties != followed_parties).await) };
         let caught_up = tokio::select! {
-            // Poll `changed` first. The follower publishes a new party before it passes any batch of that party, so
-            // nothing is committed without the party.
+            // Check for a change of parties first, so that no commit omits a newly followed party. The journal's
+            // `Follower` announces a new party before it advances past any batch of that party.
             biased;
             () = changed => return Ok(()),
             ended = Box::pin(self.follow(StreamProgress::new(RecordingMode::UpToDate, up_to_date, incarnation, next))) => return ended,
             caught_up = Box::pin(backfill) => caught_up?,
         };
-        // The up-to-date parties wait while the backfilled parties read the batches that arrived in the meantime.
+        // Pause recording for the up-to-date parties, and let the backfilled parties catch up on the batches that
+        // arrived during the backfill.
         match enrol().await? {
             RecordingProgress { next, behind: Some((from, parties)), .. } if !parties.is_disjoint(&caught_up) => {
                 self.catch_up(StreamProgress::new(RecordingMode::Backfill, parties, incarnation, from), next).await
@@ -218,8 +223,8 @@ impl Recorder {
         }
     }
 
-    /// Discards recorded movements that the ledger is not known to have. This is needed because a restore that rolled
-    /// back no event does not stop the journal.
+    /// Discards recorded movements that a ledger restore may have rolled back. The journal's own check is not enough,
+    /// because it ignores a restore that rolled back none of its events.
     async fn discard_rolled_back(&self, incarnation: u64) -> Result<(), Problem> {
         let (newest, mut before) = (self.client.position(Consistency::Linearizable).await?, u64::MAX);
         let valid_until = loop {
@@ -254,7 +259,7 @@ impl Recorder {
         }
     }
 
-    /// Records batches as they come.
+    /// Follows the ledger's update stream, and records the movements of each new batch.
     async fn follow(&self, mut progress: StreamProgress) -> Result<(), Problem> {
         let Some(mut updates) = self.open_stream(&mut progress, None).await? else { return Ok(()) };
         let (mut awaited_batch, mut committed_at, mut last_update_at) =
@@ -271,7 +276,7 @@ impl Recorder {
                 continue;
             }
             tokio::select! {
-                // no branch loses anything if it is cancelled
+                // All branches are cancel-safe.
                 biased;
                 update = updates.next() => {
                     progress.apply(&update.unwrap_or_else(|| Err(stream_ended()))?)?;
@@ -290,7 +295,7 @@ impl Recorder {
         }
     }
 
-    /// Records the batches before `end`.
+    /// Records the movements of all unread batches before `end`.
     async fn catch_up(&self, mut progress: StreamProgress, end: HistoryPoint) -> Result<(), Problem> {
         let mut updates = loop {
             match self.open_stream(&mut progress, Some(end)).await? {
@@ -350,7 +355,7 @@ impl Recorder {
         from_batch: u64,
         with_records: bool,
     ) -> Result<Updates, Problem> {
-        // An empty list would select all parties.
+        // Subscribe with a placeholder party if there are no parties, because an empty list would select all parties.
         let placeholder = progress.parties.is_empty().then(|| self.follower.placeholder_party());
         let parties = progress.parties.iter().copied().chain(placeholder).collect();
         self.client.updates(&Watch { from_batch, parties, with_records }).await
@@ -401,7 +406,8 @@ impl Recorder {
         }
     }
 
-    /// Computes the net change in a party's last gap, as the difference between its holdings and its recorded balances.
+    /// Computes a party's net balance change over its last gap of pruned history, as the difference between its
+    /// holdings on the ledger and its recorded balances.
     async fn compute_gap_change(&self, party: Party) -> Result<(), Problem> {
         let ((sums, head), mut held) = (self.holdings.balances_with_head(&party).await?, AssetBalances::new());
         for (asset, sum) in sums {

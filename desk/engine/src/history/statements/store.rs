@@ -1,4 +1,5 @@
-//! The movement store: an SQLite database that a single worker reads and writes.
+//! The movement store: an SQLite database of each party's balance changes, from which statements are generated. A
+//! single worker reads and writes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -24,8 +25,8 @@ const SCHEMA: Schema = Schema {
     migrations: &[TABLES],
     describe_error: |fault| format!("{fault}. {CORRUPTION_ADVICE}"),
 };
-/// While there are no movements, one head is retained per period of this length, so that a restore requires rereading
-/// at most an hour of history.
+/// The interval between retained checkpoints (ledger heads) while there are no movements. After a restore, at most an
+/// hour of history then has to be reread.
 const IDLE_HEAD_PERIOD_MS: u64 = 3_600_000;
 
 const TABLES: &str = "
@@ -49,11 +50,12 @@ const TABLES: &str = "
 const CORRUPTION_ADVICE: &str = "If the file is corrupt, restore it from a backup. Alternatively, move it away with its \
     -wal and -shm files, and the desk rebuilds it from the history that the ledger retains";
 
-/// A head on which the stored movements depend, and the tag of the cluster incarnation in which it was read.
+/// A ledger head up to which history was read, and the hash of the cluster's incarnation at that time. The recorder
+/// uses checkpoints to detect a rollback of the ledger.
 pub(super) type Checkpoint = (Head, u64);
 
-/// A point in the ledger's history, as a log time and a log position. Log time never decreases, so both sort the same
-/// way.
+/// A point in the ledger's history, as a log time and a log position. Log time never decreases, so sorting by either
+/// field gives the same order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct HistoryCut(pub(super) LogTime, pub(super) Sequence);
 
@@ -72,12 +74,13 @@ impl HistoryCut {
     }
 }
 
-/// Batches that the ledger pruned before a party's movements in them were recorded. The encoding is part of the format.
+/// A range of batches that the ledger pruned before the desk had recorded a party's movements. The encoding is part of
+/// the movement store's format.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct MovementGap {
-    /// The start of the gap.
+    /// The start of the pruned range of history.
     pub from: HistoryPoint,
-    /// The end of the gap.
+    /// The end of the pruned range of history.
     pub until: HistoryPoint,
     /// The net change of the missing movements, or `None` until it is computed from the ledger's state. Statements wait
     /// until then.
@@ -95,15 +98,15 @@ impl MovementGap {
 #[derive(Debug)]
 pub(super) struct RecordingProgress {
     pub(super) next: HistoryPoint,
-    /// The parties whose recording continues at `next`.
+    /// The parties whose movements are recorded up to `resume_point`, and so need no backfill.
     pub(super) up_to_date: BTreeSet<Party>,
     /// The parties that are furthest behind, and the point at which their recording continues.
     pub(super) behind: Option<(HistoryPoint, BTreeSet<Party>)>,
-    /// The up-to-date parties for whose last gap the net change is not known yet.
+    /// The up-to-date parties that have a gap of pruned history whose net balance change is not computed yet.
     pub(super) with_unresolved_gap: BTreeSet<Party>,
 }
 
-/// Selects whose progress a write advances: the up-to-date parties, or the parties being backfilled.
+/// Whether movements are being recorded for the parties that are up to date, or backfilled for parties that are behind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RecordingMode {
     UpToDate,
@@ -125,7 +128,8 @@ impl MovementStore {
     ) -> Result<Self, DeskFault> {
         let path = &directory.join(FILE_NAME);
         match set_aside_at {
-            // SQLite would apply the log of a deleted file to the new one
+            // If the database was deleted, move its leftover write-ahead log aside, because SQLite would apply that log
+            // to the new database.
             _ if !disk.exists(path) => rename(disk, path, &path.with_extension("deleted.sqlite"))?,
             Some(now) => {
                 rename(disk, path, &path.with_extension(format!("until-{}.sqlite", time_text(now).replace(':', "-"))))?;
@@ -156,7 +160,8 @@ pub(super) struct MovementTables<'a>(&'a Connection);
 
 /// Queries that read the movement store.
 impl MovementTables<'_> {
-    /// Returns a party's balances just before `cut`, which must not be inside a gap.
+    /// Returns a party's balances just before the given point in history, which must not be inside a range that was
+    /// pruned before it was recorded.
     pub(super) fn balances(&self, party: &Party, cut: HistoryCut) -> Result<AssetBalances> {
         let (mut balances, mut after) = (AssetBalances::new(), Vec::new());
         let next_asset = "SELECT asset FROM sums WHERE party = ? AND asset > ? ORDER BY asset LIMIT 1";
@@ -194,7 +199,7 @@ impl MovementTables<'_> {
         Ok(())
     }
 
-    /// Returns a party's gaps, oldest first.
+    /// Returns the ranges of history that the ledger pruned before the party's movements were recorded, oldest first.
     pub(super) fn gaps(&self, party: &Party) -> Result<Vec<MovementGap>> {
         let mut statement = self.0.prepare_cached("SELECT gap FROM gaps WHERE party = ? ORDER BY batch")?;
         statement.query_map([party.as_bytes()], decode_first_column)?.collect()
@@ -209,7 +214,7 @@ impl MovementTables<'_> {
             && !self.gaps(party)?.iter().any(hides))
     }
 
-    /// The newest checkpoint before a batch.
+    /// Returns the newest checkpoint before `batch`, if any.
     pub(super) fn checkpoint_before(&self, batch: u64) -> Result<Option<Checkpoint>> {
         self.query_one("SELECT checkpoint FROM heads WHERE batch < ? ORDER BY batch DESC LIMIT 1", [sql_integer(batch)])
     }
@@ -328,15 +333,15 @@ impl MovementTables<'_> {
         self.execute("INSERT OR REPLACE INTO heads VALUES (?, ?, ?)", row)
     }
 
-    /// Records a gap. It is merged with a previous gap whose net change is still unknown, because only their combined
-    /// change can be computed.
+    /// Records a gap (a range pruned before it was recorded) in a party's history. If the net balance change of the
+    /// previous gap is still unknown, the two gaps are merged, because only their combined change can be computed.
     pub(super) fn add_gap(&self, party: &Party, from: HistoryPoint, until: HistoryPoint) -> Result<()> {
         let from = self.unresolved_gap(party)?.map_or(from, |earlier| earlier.from);
         self.set_gap(party, &MovementGap { from, until, change: None })
     }
 
-    /// Sets the net change of the party's last gap, so that the recorded balances at `cut` equal the holdings on the
-    /// ledger.
+    /// Computes and stores the party's net balance change over its last range of pruned history. The change is chosen
+    /// so that the recorded balances at the given point equal the balances on the ledger.
     pub(super) fn resolve_gap(&self, party: &Party, cut: HistoryCut, mut held: AssetBalances) -> Result<()> {
         let Some(gap) = self.unresolved_gap(party)? else { return Ok(()) };
         self.balances(party, cut)?

@@ -1,4 +1,4 @@
-//! Starts and ends settlement attempts for the instructions in the book.
+//! Starts and ends settlement attempts for open instructions.
 
 use ledger::{Leg, Party, SettlementReference, TermsId};
 
@@ -12,7 +12,8 @@ use crate::model::request::QueuedAction;
 use crate::settle::resolver::Commitment;
 use crate::settle::swap::DeskSwap;
 
-/// The maximum number of attempts in flight, which is enough to fill the transactions of every strategy.
+/// The maximum number of settlement attempts in flight. It is high enough for every submission strategy to fill its
+/// transactions.
 const ATTEMPTS_MAX: usize = 4_096;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,7 +26,7 @@ pub(in crate::instructions) enum AttemptKind {
 /// The next ledger operation for an instruction or a matched pair.
 #[derive(Debug, Clone)]
 pub(in crate::instructions) enum AttemptWork {
-    /// A payment or an issue.
+    /// Submits a payment or an issue under the party's reference.
     Commit(Party, SettlementReference, Commitment),
     Swap(DeskSwap),
     Offer(Box<QueuedInstruction>),
@@ -53,7 +54,7 @@ impl Book {
         self.attempts_in_flight > 0 || self.has_work() || self.queues.funds.is_being_read()
     }
 
-    /// Begins all attempts that are due.
+    /// Starts the pending offer withdrawals, and a settlement attempt for each instruction that is ready and funded.
     pub(in crate::instructions) fn begin_due_attempts(&mut self) -> Vec<(Attempt, AttemptWork)> {
         let mut started = Vec::new();
         while self.attempts_in_flight < ATTEMPTS_MAX
@@ -75,7 +76,7 @@ impl Book {
         started
     }
 
-    /// Starts an attempt for these instructions. The caller must already have reserved `needs`.
+    /// Starts a settlement attempt for these instructions. The caller must already have reserved the funds in `needs`.
     pub(in crate::instructions) fn begin_attempt(
         &mut self,
         numbers: &[u64],
@@ -96,8 +97,8 @@ impl Book {
         Attempt { entries, needs }
     }
 
-    /// Ends an attempt and releases its funds. Call this only when nothing that the attempt submitted can still commit,
-    /// and the book has applied everything that did.
+    /// Ends a settlement attempt and releases its reserved funds. Call this only after all of the attempt's
+    /// transactions have a final outcome, and the committed transactions have been applied.
     pub(in crate::instructions) fn end_attempt(&mut self, attempt: Attempt, failure: Option<&str>) {
         self.attempts_in_flight = self.attempts_in_flight.checked_sub(1).expect("every attempt that ends has begun");
         attempt.needs.into_iter().for_each(|need| self.queues.funds.release(need));
@@ -126,7 +127,7 @@ impl Book {
             (QueuedAction::Swap, _) => swap(entry, entry.references().pop()?),
             (QueuedAction::Trade, Some((SideId::Queued(partner), _))) => {
                 let partner = &self.entries.get(partner)?.entry;
-                // Use the seller's terms, as a trade between two desks does.
+                // Settle on the seller's terms, for consistency with trades between two different desks.
                 let (seller, buyer) = if entry.details.is_purchase() { (partner, entry) } else { (entry, partner) };
                 swap(seller, (buyer.party(), buyer.reference.clone()))
             }

@@ -1,4 +1,5 @@
-//! Merges the ledger's control markers into the book, and tracks the changes that still have to be published.
+//! Merges the holds, approvals and cancellations recorded on the ledger into the open instructions, and tracks the
+//! local changes that still have to be published.
 
 use ledger::identifier::canonical_bytes;
 use ledger::{LogTime, NoteId, Party, SettlementReference};
@@ -9,7 +10,7 @@ use crate::model::control::{Approval, ControlChain};
 use crate::settle::gate::Cancellation;
 
 impl Book {
-    /// Merges the markers of an open instruction's references.
+    /// Merges the holds, approvals and cancellations recorded on the ledger (`chains`) into an open instruction.
     pub(in crate::instructions) fn merge_controls(&mut self, number: u64, chains: &[ControlChain]) {
         let Some(entry) = self.entries.get_mut(&number).map(|open| &mut open.entry) else { return };
         if entry.controls.replicas.is_empty() && chains.iter().all(|chain| chain.revisions.is_empty()) {
@@ -44,7 +45,8 @@ impl Book {
         self.unsaved.insert(number);
     }
 
-    /// Gives a cancellation request its own marker for each reference, because the ledger may have pruned an earlier one.
+    /// Schedules a new on-ledger cancellation record for each reference. A repeated request is published again, because
+    /// the ledger may have pruned the earlier record.
     pub(in crate::instructions) fn request_cancellation(
         &mut self,
         references: Vec<(Party, SettlementReference)>,
@@ -61,7 +63,8 @@ impl Book {
         self.must_wake_publisher = true;
     }
 
-    /// Whether the ledger may be missing a change to the controls of these references.
+    /// Whether any of these references has a hold, release, approval, amendment or cancellation that may not be on the
+    /// ledger yet.
     pub(in crate::instructions) fn has_unpublished_controls(&self, references: &[NoteId]) -> bool {
         references.iter().any(|reference| {
             let open = self.by_reference_id.get(reference).and_then(|number| self.entries.get(number));
@@ -70,7 +73,8 @@ impl Book {
         })
     }
 
-    /// Records that a token has seen this version of an instruction.
+    /// Records that the access token `token` has read this version of an amended instruction, so that it can approve
+    /// the instruction without stating the version.
     pub(in crate::instructions) fn record_seen(&mut self, token: &str, number: u64, version: u32) {
         let entry = self.entries.get_mut(&number).map(|open| &mut open.entry);
         let awaiting = entry.filter(|entry| entry.version == version && entry.approval == Approval::Awaited);
@@ -82,7 +86,8 @@ impl Book {
         }
     }
 
-    /// Counts all open instructions towards the daily totals.
+    /// Adds the amounts that all open instructions deliver to the daily totals, which are checked against the approval
+    /// thresholds.
     pub(in crate::instructions) fn reserve_deliveries(&self) {
         let rules = self.gate.rules();
         self.entries

@@ -1,5 +1,5 @@
-//! Applies ledger events to the book. Only an event can mark an instruction as settled, regardless of who submitted the
-//! transaction.
+//! Applies ledger events to the open instructions. Only an event can mark an instruction as settled, regardless of who
+//! submitted the transaction.
 
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::{EventKind, NoteId};
@@ -14,7 +14,8 @@ use crate::model::position::ReaderPosition;
 use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus};
 
 impl Book {
-    /// Applies an event. Idempotent, and tolerates late events about the desk's own offers.
+    /// Applies a journal event to the open instructions and offers. The call is idempotent, and tolerates late events
+    /// about the desk's own offers.
     pub(in crate::instructions) fn apply(&mut self, record: &SettlementRecord) {
         if record.event != EventKind::Proposed && !is_injected(InjectedBug::ArrivalUnnoticed) {
             let is_refund = record.status() != SettlementStatus::Settled;
@@ -39,14 +40,16 @@ impl Book {
         }
     }
 
-    /// Applies the settlement that has used up a reference of an instruction.
+    /// Updates an instruction after the settlement `record` has consumed one of its references.
     pub(in crate::instructions) fn apply_reference_use(&mut self, number: u64, record: &SettlementRecord) {
         let Some(open) = self.entries.get_mut(&number) else { return };
         if open.entry.is_offered_by(record) {
             return self.apply_to_seller(number, record);
         }
         let (transaction, is_settled) = (record.transaction, record.status() == SettlementStatus::Settled);
-        // other terms may be the amended ones, which another desk has settled properly
+        // Check whether the reference settled despite a hold, cancellation, amendment or missing approval. A conflict
+        // of terms is a violation only if this desk's terms settled, because another desk may have settled the amended
+        // terms correctly.
         let stop = open
             .entry
             .stop_reason()
@@ -55,7 +58,8 @@ impl Book {
             open.entry.report_exception(stop, transaction, self.now);
             self.unsaved.insert(number);
         }
-        // An amendment may have changed the instruction's legs since the proposal.
+        // Also recognise the proposal by its terms id, because an amendment may have changed the instruction's legs
+        // since.
         let is_proposal =
             open.entry.is_proposed_by(record) || (open.proposed_terms.is_some() && open.proposed_terms == record.terms);
         if let Some(terms) = record.terms.filter(|_| is_settled || is_proposal) {
@@ -75,7 +79,7 @@ impl Book {
         if !open.entry.has_settled_as(record) {
             let description = if is_proposal && !is_settled { "a proposal that has ended" } else { "something else" };
             let reason = format!("its reference was used for {description}, in transaction {transaction}. Cancel it");
-            // This reason is more informative than any other hold that the desk placed, so it replaces that hold.
+            // Clear any other hold that the desk placed, so that the more informative `reason` replaces it.
             if !open.entry.is_held_on_request() && open.entry.hold != Some(HoldReason::Suspended(reason.clone())) {
                 open.entry.hold = None;
             }
@@ -108,7 +112,8 @@ impl Book {
         self.offers_by_terms.clear();
     }
 
-    /// Notifies the queues of a new payment or issue, unless that payment itself was waiting for funds.
+    /// Tells the funding queues that an account has received funds from a new payment or issue. Skips a payment that
+    /// was itself queued with insufficient funds.
     fn record_funding(&mut self, record: &SettlementRecord) {
         let is_new = record.position > self.newest_position;
         self.newest_position = self.newest_position.max(record.position);
@@ -122,7 +127,7 @@ impl Book {
         }
     }
 
-    /// Keeps the offers to the desk's parties up to date.
+    /// Applies a journal event to the set of open offers that were made to the desk's parties.
     fn apply_to_offers(&mut self, record: &SettlementRecord) {
         let Some(terms) = record.terms else { return };
         let existing = self.offers_by_terms.get(&terms).copied();

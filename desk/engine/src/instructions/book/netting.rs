@@ -1,4 +1,4 @@
-//! Provides netting with candidates from the book, and starts attempts for the sets that netting chooses.
+//! Collects netting candidates from the open instructions, and starts a settlement attempt for each chosen netting set.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::instructions::steps::HistoryEvent;
 use crate::settle::resolver::Commitment;
 
 impl OpenEntry {
-    /// Whether a settlement of this instruction that is observed now should be attributed to netting.
+    /// Whether the instruction is part of a netting attempt, so that its settlement should be recorded as netted.
     pub(super) fn is_being_netted(&self) -> bool {
         self.attempt.map_or_else(|| self.was_just_chosen_for_netting(), |kind| kind == AttemptKind::Netted)
     }
@@ -25,8 +25,8 @@ impl OpenEntry {
 }
 
 impl Book {
-    /// Returns the settlements that could be netted now, with their funds. `can_reserve` says whether a leg's strategy
-    /// can reserve funds for netting.
+    /// Returns the settlements that could be netted now, with the funds of their accounts. `can_reserve` says whether
+    /// the payer's contention strategy allows a leg's funds to be reserved for netting.
     pub(in crate::instructions) fn netting_window(&mut self, can_reserve: impl Fn(&Leg) -> bool) -> NettingWindow {
         let credited_accounts = |rank: Rank| {
             let legs = self.entries.get(&rank.1).map(|open| open.entry.details.legs()).unwrap_or_default();
@@ -69,8 +69,8 @@ impl Book {
         })
     }
 
-    /// Starts the attempt for a netting set, unless a member has changed since the window was built, or the funds no
-    /// longer cover the set.
+    /// Starts the settlement attempt for a netting set. Returns `None` if one of its instructions has changed since the
+    /// set was chosen, or the funds are no longer sufficient.
     pub(in crate::instructions) fn begin_netting(&mut self, set: &[NettingCandidate]) -> Option<Attempt> {
         let is_same =
             |chosen: &NettingCandidate| self.candidate(chosen.rank).is_some_and(|it| it.trade == chosen.trade);

@@ -1,5 +1,4 @@
-//! Applies holds, releases, approvals and amendments to an instruction's controls, and merges the controls of other
-//! desks.
+//! Applies holds, releases, approvals and amendments to a queued instruction, and merges those made at other desks.
 
 use std::collections::BTreeSet;
 
@@ -14,15 +13,18 @@ use crate::model::control::{
     Approval, BoundTerms, Control, ControlChain, ControlReplica, Hold, HoldLevel, HoldSource, StopReason,
 };
 
-/// The maximum number of authors in a marker, which bounds the marker's size. The newest authors are included.
+/// The maximum number of authors (access tokens that submitted or amended an instruction) that are shared with other
+/// desks. The most recent authors are included. The limit bounds the size of the on-ledger record.
 const SHARED_AUTHORS_MAX: usize = 64;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(in crate::instructions) struct InstructionControls {
-    /// One replica per reference, or empty while all controls have their default values.
+    /// This desk's copy of the hold, approval and cancellation state of each of the instruction's references. The list
+    /// is empty until any such state is set.
     pub(in crate::instructions) replicas: Vec<ControlReplica>,
     pub(in crate::instructions) amendment: Option<LastAmendment>,
-    /// A description of the settlement, if the reference settled despite a stop.
+    /// A description of the violation, if the reference settled despite a hold, cancellation, amendment or missing
+    /// approval.
     pub(in crate::instructions) exception: Option<String>,
 }
 
@@ -34,7 +36,7 @@ pub(in crate::instructions) struct LastAmendment {
     pub(in crate::instructions) seen_by: BTreeSet<String>,
 }
 
-/// Who changes an instruction, and how.
+/// The caller that changes an instruction: its name, its privilege level for holds, and how it requested the change.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::instructions) struct Actor<'a> {
     pub(in crate::instructions) name: &'a str,
@@ -49,7 +51,7 @@ impl<'a> Actor<'a> {
 }
 
 impl QueuedInstruction {
-    /// Returns the merged controls of all of the instruction's references.
+    /// Returns the combined hold, approval and cancellation state of all of the instruction's references.
     pub(in crate::instructions) fn merged_control(&self) -> Control {
         self.controls.replicas.iter().fold(Control::default(), |all, replica| all.join(&replica.control))
     }
@@ -59,7 +61,8 @@ impl QueuedInstruction {
         control.stop_reason(control.terms.is_some().then(|| self.terms_digest()))
     }
 
-    /// Whether the ledger may be missing a change to the instruction's controls.
+    /// Whether the instruction has a hold, release, approval, amendment or cancellation that may not be on the ledger
+    /// yet.
     pub(in crate::instructions) fn has_unpublished_controls(&self) -> bool {
         self.controls.replicas.iter().any(|replica| replica.is_pending)
     }
@@ -68,14 +71,15 @@ impl QueuedInstruction {
         self.controls.replicas.iter().any(|replica| !replica.control.holds.is_empty())
     }
 
-    /// Returns all holds on the instruction, highest level first.
+    /// Returns all holds on the instruction, starting with the hold of the most privileged caller.
     pub(in crate::instructions) fn holds(&self) -> Vec<HoldReason> {
         let requested =
             self.merged_control().holds.into_values().rev().map(|hold| HoldReason::Caller(hold.placed_by, hold.source));
         requested.chain(self.hold.clone()).collect()
     }
 
-    /// Places the actor's hold. It replaces the desk's own hold, and is not lifted by the bulk release after a restore.
+    /// Puts the instruction on hold for `actor`. This hold replaces any automatic hold by the desk, so the bulk release
+    /// of automatic holds after a restore does not remove it.
     pub(in crate::instructions) fn place_hold(&mut self, actor: Actor<'_>, now: LogTime) {
         self.hold = None;
         for replica in self.replicas() {
@@ -83,16 +87,17 @@ impl QueuedInstruction {
         }
     }
 
-    /// Handles a resubmission that requests a hold. A released instruction stays released. If the response will show a
-    /// hold, the actor's hold is placed too, because that response acknowledges it.
+    /// Handles a resubmission that requests a hold. An instruction that has been released stays released. If the
+    /// instruction is still on hold, the actor's hold is added, because the response confirms that hold to the actor.
     pub(in crate::instructions) fn repeat_hold(&mut self, actor: Actor<'_>, now: LogTime) {
         if !self.holds().is_empty() || self.stop_reason() == Some(StopReason::OtherTerms) {
             self.place_hold(actor, now);
         }
     }
 
-    /// Returns the holds that a release by `actor` lifts: the highest that the actor is permitted to lift. A file lifts
-    /// only holds placed by files.
+    /// Returns the holds that a release by `actor` would remove, identified by their privilege levels. Among the holds
+    /// that the actor may release, an API request removes only the most privileged, and a trade file removes all that
+    /// were placed by trade files.
     pub(in crate::instructions) fn releasable_holds(&self, actor: Actor<'_>) -> Vec<HoldLevel> {
         let holds = self.merged_control().holds.into_iter().rev();
         let allowed = holds.filter(|(level, _)| *level <= actor.level || is_injected(InjectedBug::AnyoneReleasesHold));
@@ -106,7 +111,8 @@ impl QueuedInstruction {
         self.hold.take_if(|_| actor.source != HoldSource::File);
         if !lifted.is_empty() {
             self.update(now, |control| control.holds.retain(|level, _| !lifted.contains(level)));
-            // another desk may have queued the reference with terms that the actor has not seen
+            // Allow the reference to settle only on this instruction's terms, because another desk may have queued it
+            // with different terms that the releasing caller has not seen.
             if self.merged_control().terms.is_none() {
                 self.bind_terms(0, now);
             }
@@ -125,7 +131,8 @@ impl QueuedInstruction {
         self.adopt_approval();
     }
 
-    /// Whether an approval without a version would cover terms that the approver has not seen.
+    /// Whether the instruction awaits approval for amended terms that `approver` has not read. An approval must then
+    /// state the instruction's version.
     pub(in crate::instructions) fn has_unseen_amendment(&self, approver: &str, file: Option<u64>) -> bool {
         let is_unseen = |it: &LastAmendment| !it.seen_by.contains(approver) && (file.is_none() || it.file != file);
         self.approval == Approval::Awaited
@@ -133,15 +140,15 @@ impl QueuedInstruction {
             && !is_injected(InjectedBug::UnseenAmendmentApproved)
     }
 
-    /// Binds a new instruction's references to its terms, if those need an approval.
+    /// If a new instruction needs approval, restricts its references to settling only on the instruction's terms.
     pub(in crate::instructions) fn bind_first_terms(&mut self, now: LogTime) {
         if self.approval != Approval::NotNeeded {
             self.bind_terms(0, now);
         }
     }
 
-    /// Binds the instruction's references to its amended terms. If another desk has made the same amendment, that
-    /// desk's approval applies.
+    /// Restricts the instruction's references to settling only on the amended terms. If another desk has made the same
+    /// amendment, that desk's approval applies.
     pub(in crate::instructions) fn bind_amended_terms(&mut self, file: Option<u64>, now: LogTime) {
         let bound = self.merged_control().terms;
         if bound.as_ref().is_some_and(|bound| bound.approval != Approval::NotNeeded) {
@@ -154,7 +161,8 @@ impl QueuedInstruction {
         );
     }
 
-    /// Creates the controls of an instruction that was stored in format 1. Other instructions are unchanged.
+    /// Converts the holds and approval of an instruction in storage format 1 into the state that desks share.
+    /// Instructions in newer formats are unchanged.
     pub(in crate::instructions) fn migrate_controls(&mut self, level_of: impl Fn(&str) -> HoldLevel, now: LogTime) {
         if !self.controls.replicas.is_empty() {
             return;
@@ -170,7 +178,8 @@ impl QueuedInstruction {
         }
     }
 
-    /// Merges the ledger's markers for the instruction's references, and records any change in its history.
+    /// Merges the holds, approvals and cancellations recorded on the ledger (`chains`) into the instruction, and adds
+    /// any change to its history.
     pub(in crate::instructions) fn merge_controls(&mut self, chains: &[ControlChain], now: LogTime) {
         let before = self.merged_control();
         self.controls.replicas.resize_with(chains.len(), ControlReplica::default);
@@ -184,7 +193,7 @@ impl QueuedInstruction {
         }
     }
 
-    /// Records that the instruction's reference settled although the instruction was stopped.
+    /// Records that the instruction's reference settled despite a hold, cancellation, amendment or missing approval.
     pub(in crate::instructions) fn report_exception(
         &mut self,
         stop: StopReason,

@@ -1,10 +1,12 @@
 //! Chooses the sets of netting candidates that settle together. This is a pure computation without side effects.
 //!
 //! Invariants:
-//! 1. A set contains only parties that may see each other's trades, and is connected through common parties.
-//! 2. No set could settle gross. Whatever can is left to the queues, which order by priority and age.
-//! 3. A set uses funds that are reserved for another settlement only for a cycle that outweighs that settlement.
-//! 4. The funds cover all sets in any order.
+//! 1. A netting set contains only parties that may see each other's trades, and is connected through common parties.
+//! 2. A netting set is chosen only if its settlements cannot settle gross. Otherwise they are left to the funding
+//!    queues, which order them by priority and age.
+//! 3. A netting set may use funds that are reserved for another settlement only if it forms a payment cycle with a
+//!    greater weight than that settlement.
+//! 4. The available funds cover all chosen netting sets, in whatever order they settle.
 //! 5. A candidate does not affect candidates with which it shares no funds. A candidate that cannot be funded affects
 //!    no others.
 
@@ -22,13 +24,15 @@ use crate::instructions::queues::Rank;
 /// A solver budget that allows only gross settlement and other steps that need no search.
 const NO_SEARCH: Budget = Budget { work: 0, trades_max: usize::MAX };
 
-/// The ratio between two weights above which the solver's numerical tolerances hide the smaller one.
+/// The largest ratio between two candidate weights that the solver can handle together. Beyond it, the smaller weight
+/// is lost in the solver's numerical tolerances.
 const WEIGHT_TIER_RATIO: u64 = 1 << 16;
 
 #[derive(Debug)]
 pub(super) struct NettingRules {
     pub(super) units: BTreeMap<AssetType, UnitValue>,
-    /// If the ledger separates counterparties, the groups of parties that have agreed to see each other's trades.
+    /// The groups of parties that have agreed to see each other's trades. It is `None` unless the ledger hides
+    /// counterparties' trades from each other.
     pub(super) groups: Option<Vec<BTreeSet<Party>>>,
     pub(super) trades_max: usize,
     pub(super) deadline: Instant,
@@ -65,7 +69,8 @@ pub(super) fn choose(window: &NettingWindow, rules: &NettingRules) -> Vec<Vec<Ne
     sets
 }
 
-/// Splits the candidates into components that share no account from which any candidate pays.
+/// Splits the candidates into connected components that do not compete for funds. Two candidates are connected if they
+/// share an account that any candidate debits.
 fn competing_components(set: CandidateSet<'_>) -> Vec<CandidateSet<'_>> {
     let paying: BTreeSet<Account> = set.iter().flat_map(|it| &it.legs).map(|leg| (leg.payer, leg.asset)).collect();
     components_by(set, |leg| {
@@ -78,8 +83,8 @@ fn parties_of(candidate: &NettingCandidate) -> BTreeSet<Party> {
     candidate.legs.iter().flat_map(|leg| [leg.payer, leg.receiver]).collect()
 }
 
-/// Returns the sets of candidates that may share a transaction. Without groups, there is one set. Otherwise there is
-/// one per group, and then one per pair of parties that is in no group.
+/// Returns the sets of candidates that may share a transaction. If `groups` is `None`, all candidates form one set.
+/// Otherwise there is one set per group of parties, followed by one per pair of parties that is in no group.
 fn netting_scopes<'a>(candidates: &'a [NettingCandidate], groups: Option<&[BTreeSet<Party>]>) -> Vec<CandidateSet<'a>> {
     let Some(groups) = groups else { return vec![candidates.iter().collect()] };
     let mut pairs = BTreeMap::<BTreeSet<Party>, CandidateSet<'a>>::new();
@@ -96,12 +101,13 @@ fn netting_scopes<'a>(candidates: &'a [NettingCandidate], groups: Option<&[BTree
     scopes
 }
 
-/// Splits a set into components that have no party in common, preserving the candidates' order.
+/// Splits netting candidates into connected components that have no party in common, preserving the candidates' order.
 fn components_by_party(set: CandidateSet<'_>) -> Vec<CandidateSet<'_>> {
     components_by(set, |leg| [leg.payer, leg.receiver])
 }
 
-/// Splits a set into components whose legs have no key in common.
+/// Splits netting candidates into connected components. Two candidates are connected if `keys_of` returns a common key
+/// for their legs.
 fn components_by<K: Ord + Copy>(set: CandidateSet<'_>, keys_of: impl Fn(&Leg) -> [K; 2]) -> Vec<CandidateSet<'_>> {
     let mut parents = BTreeMap::<K, K>::new();
     let root = |parents: &BTreeMap<K, K>, key| std::iter::successors(key, |it| parents.get(it).copied()).last();
@@ -142,14 +148,14 @@ fn has_cycle(gridlock: &Gridlock) -> bool {
 struct Chooser<'a> {
     window: &'a NettingWindow,
     rules: &'a NettingRules,
-    /// The weights of the component that is being resolved.
+    /// The solver weights for the group of competing candidates that is currently being netted.
     weights: Weights<'a>,
-    /// The funds that the sets chosen so far debit from each account.
+    /// The total that the netting sets chosen so far debit from each account.
     spent: BTreeMap<Account, i128>,
 }
 
 impl<'a> Chooser<'a> {
-    /// Drops the candidates that pay more than their account could hold if all others settled.
+    /// Drops the candidates that could not be funded even if all other candidates settled.
     fn retain_fundable(&self, mut set: CandidateSet<'a>) -> CandidateSet<'a> {
         loop {
             let (before, mut incoming) = (set.len(), BTreeMap::<Account, u128>::new());
@@ -166,8 +172,9 @@ impl<'a> Chooser<'a> {
         }
     }
 
-    /// Chooses the sets of one component. If the much heavier candidates can all settle on their own, also returns the
-    /// lighter candidates, which are then weighted separately.
+    /// Chooses netting sets among candidates that compete for the same funds. If the highest-weight candidates can all
+    /// settle on their own, the candidates with far lower weights are returned as the second value, to be netted
+    /// separately.
     fn choose_heaviest(&mut self, part: CandidateSet<'a>) -> (Vec<CandidateSet<'a>>, CandidateSet<'a>) {
         self.weights = Weights::for_component(&part, &self.rules.units, self.window.now);
         let heaviest = part.iter().map(|it| self.weights.weight_of(it)).max().unwrap_or_default();
@@ -217,8 +224,8 @@ impl<'a> Chooser<'a> {
         set.iter().map(|candidate| u128::from(self.weights.weight_of(candidate))).sum()
     }
 
-    /// Returns the funds that remain in an account after the sets chosen so far: first for the reservation holder, then
-    /// for other settlements.
+    /// Returns an account's remaining funds after the netting sets chosen so far. The first value includes reserved
+    /// funds, and the second excludes them.
     fn remaining_funds(&self, account: &Account) -> [u128; 2] {
         let Some(held) = self.window.accounts.get(account) else { return [0; 2] };
         let spent = self.spent.get(account).copied().unwrap_or_default();
@@ -230,8 +237,9 @@ impl<'a> Chooser<'a> {
         Some(&self.window.accounts.get(account)?.reservation.as_ref()?.0)
     }
 
-    /// Whether the set uses reserved funds only where permitted. Each component that shares no account with the rest is
-    /// checked alone, because otherwise any cycle would let small settlements overtake a reservation holder.
+    /// Whether a netting set uses reserved funds only where permitted. Each connected component is checked separately,
+    /// because otherwise an unrelated cycle would let small settlements overtake the settlement that reserved the
+    /// funds.
     fn respects_reservations(&self, set: &[&NettingCandidate]) -> bool {
         let parts = components_by(set.to_vec(), |leg| [(leg.payer, leg.asset), (leg.receiver, leg.asset)]);
         parts.iter().all(|part| {
@@ -248,8 +256,8 @@ impl<'a> Chooser<'a> {
         })
     }
 
-    /// Builds the solver's input. Protected reservations are modelled as separate accounts, from which an extra leg of
-    /// the reservation holder draws.
+    /// Builds the netting solver's input. With `ReservedFunds::Protected`, reserved funds are modelled as a separate
+    /// account. Only the settlement that reserved them draws on that account, through an extra leg.
     fn build_gridlock(&self, set: &[&NettingCandidate], reserved_funds: ReservedFunds) -> Gridlock {
         let (mut gridlock, mut account_indexes) = (Gridlock::default(), BTreeMap::<Account, usize>::new());
         for candidate in set {

@@ -8,34 +8,38 @@ use num_traits::ToPrimitive;
 use crate::instructions::candidates::NettingCandidate;
 use crate::instructions::matching::{is_currency, security_and_cash};
 
-/// Each day of waiting adds a candidate's value to its weight once more, for at most `AGE_DAYS_MAX` days.
+/// The number of seconds in a day. A netting candidate's weight grows by its initial weight for each day of waiting,
+/// for at most `AGE_DAYS_MAX` days.
 const DAY_SECONDS: u64 = 86_400;
 const AGE_DAYS_MAX: u64 = 30;
-/// The lowest priority. Each step above it doubles the weight.
+/// The lowest instruction priority. Each higher priority level doubles a netting candidate's weight.
 const LOWEST_PRIORITY: u8 = 9;
-/// The solver's weight of the heaviest candidate is below 2 to this power, so that it is exact as a float.
+/// The number of bits to which the largest candidate weight is scaled, so that every weight is exactly representable as
+/// an `f64`.
 const WEIGHT_BITS: f64 = 52.0;
 
-/// The decimals and rate that convert an asset's quantities into a value.
+/// The decimal places and valuation rate of an asset, used to compare the values of netting candidates.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct UnitValue {
     pub(super) decimals: u8,
-    /// The value of one whole unit, if the settings state it.
+    /// The value of one whole unit of the asset, if the desk's settings specify it.
     pub(super) rate: Option<f64>,
 }
 
-/// Weighs candidates that compete with each other.
+/// Computes the solver weights of netting candidates that compete for the same funds.
 pub(super) struct Weights<'a> {
     units: &'a BTreeMap<AssetType, UnitValue>,
     now: LogTime,
-    /// The value of a minor unit of each security without a rate, from the first trade in it.
+    /// The price per minor unit of each security that has no configured rate, taken from the first candidate that
+    /// trades the security.
     prices: BTreeMap<AssetType, f64>,
-    /// The exponent of the factor that turns weights into integers.
+    /// The base-2 exponent of the factor by which weights are multiplied before they are converted to integers.
     scale: f64,
 }
 
 impl<'a> Weights<'a> {
-    /// Creates the weights for one component. Only the candidates in `component` determine the prices and the scale.
+    /// Creates the weights for one group of competing candidates. Only the candidates in `component` determine the
+    /// prices and the scale.
     pub(super) fn for_component(
         component: &[&NettingCandidate],
         units: &'a BTreeMap<AssetType, UnitValue>,
@@ -54,8 +58,8 @@ impl<'a> Weights<'a> {
         Self { scale: WEIGHT_BITS - heaviest.log2().ceil(), ..weights }
     }
 
-    /// Returns a candidate's integer weight for the solver. It is never zero, and saturates for a heavier candidate
-    /// from outside the component.
+    /// Returns a candidate's integer weight for the solver. The weight is never zero, and may saturate for a candidate
+    /// that was not used to compute the scale.
     pub(super) fn weight_of(&self, candidate: &NettingCandidate) -> u64 {
         (self.unscaled_weight(candidate) * self.scale.exp2()).to_u64().unwrap_or(u64::MAX).max(1)
     }

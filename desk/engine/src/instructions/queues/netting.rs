@@ -3,8 +3,8 @@
 //! Funds that one gross settlement uses are no longer available to a better netting set. Netting therefore runs first
 //! when many settlements become ready together, and when new funds arrive for waiting settlements.
 //!
-//! A netting window starts from recent changes (the *seeds*), and follows the proceeds of each settlement to the
-//! settlements that need them. Its cost therefore does not grow with the queues.
+//! The selection for a netting run starts from recent changes (the *triggers*), and follows the proceeds of each
+//! settlement to the settlements that need them. Its cost therefore does not grow with the queues.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -13,17 +13,19 @@ use tokio::time::Instant;
 use super::{LAST_RANK, Queues, Rank};
 use crate::instructions::funds::Account;
 
-/// The maximum number of settlements in one netting window, which is enough for four transactions.
+/// The maximum number of settlements that one netting run examines, which is enough for four transactions.
 const WINDOW_SETTLEMENTS_MAX: usize = 1_024;
-/// The maximum number of changes that seed one window. The rest seed the next window.
+/// The maximum number of changes from which one netting run starts its search. The limit applies separately to newly
+/// unfunded settlements and newly funded accounts. The rest are left for the next run.
 const SEEDS_MAX: usize = 256;
-/// The number of settlements that a window takes from the front of an account's queue. It takes as many again from a
-/// rotating cursor.
+/// The number of settlements that a netting run samples from the front of an account's queue. The run samples the same
+/// number again from a position that rotates through the queue.
 const QUEUE_SAMPLE_MAX: usize = 16;
-/// Netting runs before gross settlement if at least this many settlements were enqueued since the last plan.
+/// If at least this number of settlements was enqueued since the last scheduling step, netting runs before gross
+/// settlement.
 const BATCH_ARRIVALS_MIN: usize = 16;
-/// The minimum number of unfunded settlements for new funds to pause gross settlement. With fewer, gross settlement
-/// cannot take the funds that a cycle needs.
+/// Incoming funds pause gross settlement for netting only if at least this number of settlements is unfunded. With
+/// fewer, gross settlement cannot take the funds that a netting cycle needs.
 const COMPETING_SETTLEMENTS_MIN: usize = 3;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -32,7 +34,7 @@ enum GrossSettlementState {
     Running,
     /// Gross settlement is paused until netting has run.
     Paused,
-    /// Gross settlement must be planned once before it can be paused again.
+    /// Gross settlement has just resumed, and must run once before it can be paused again.
     JustResumed,
 }
 
@@ -42,16 +44,17 @@ pub(super) struct NettingSeeds {
     pub(super) unfunded: BTreeSet<(u64, Rank)>,
     /// The accounts whose usable funds have increased.
     pub(super) funded: BTreeSet<Account>,
-    /// The number of settlements enqueued since the last plan.
+    /// The number of settlements enqueued since the last scheduling step.
     pub(super) arrivals: usize,
-    /// Whether funds have been read since the last plan.
+    /// Whether a balance read has finished since the last scheduling step.
     pub(super) has_read_funds: bool,
     gross_state: GrossSettlementState,
     /// When new funds last arrived during the current pause of gross settlement.
     funded_at: Option<Instant>,
     /// Until this time, new funds do not pause gross settlement.
     funding_ignored_until: Option<Instant>,
-    /// The rank at which the last window ended in the longest queue.
+    /// The queue position from which the next netting run samples long queues. It continues where the previous run
+    /// stopped.
     cursor: Rank,
 }
 
@@ -60,12 +63,13 @@ impl NettingSeeds {
         self.gross_state == GrossSettlementState::Paused
     }
 
-    /// Whether the scheduler may have balance reads to start, although gross settlement is paused.
+    /// Whether settlements were enqueued or balances were read since the last scheduling step. If so, the scheduler may
+    /// have balance reads to start even while gross settlement is paused.
     pub(super) const fn has_changes(&self) -> bool {
         self.arrivals > 0 || self.has_read_funds
     }
 
-    /// Updates the pause state at the start of a plan, and returns whether gross settlement may be planned now.
+    /// Updates the pause state at the start of a scheduling step, and returns whether gross settlement may run now.
     pub(super) fn begin_plan(&mut self) -> bool {
         let is_batch = std::mem::take(&mut self.arrivals) >= BATCH_ARRIVALS_MIN;
         self.has_read_funds = false;
@@ -95,8 +99,8 @@ impl Queues {
         }
     }
 
-    /// Pauses gross settlement, because funds have arrived from outside the queues and more from the same request may
-    /// follow.
+    /// Records an incoming payment from outside the queues. If enough settlements are waiting for funds, pauses gross
+    /// settlement for netting, because more payments from the same request may follow.
     pub(in crate::instructions) fn record_funding(&mut self, account: &Account) {
         let (now, unfunded) = (Instant::now(), self.waiting.len() - self.unexamined.len());
         if unfunded >= COMPETING_SETTLEMENTS_MIN
@@ -134,18 +138,19 @@ impl Queues {
         self.seeds.unfunded.extend(self.waiting.keys().map(|rank| (rank.1, *rank)));
     }
 
-    /// Whether the funds have been read for the newly enqueued settlements, up to one window of them.
+    /// Whether the payers' balances have been read for all newly enqueued settlements. Only the first
+    /// `WINDOW_SETTLEMENTS_MAX` settlements are checked.
     pub(in crate::instructions) fn are_arrivals_examined(&self) -> bool {
         self.unexamined.iter().take(WINDOW_SETTLEMENTS_MAX).all(|rank| self.is_examined(*rank))
     }
 
-    /// Returns an account's reservation holder, and the amount left for other settlements.
+    /// Returns the settlement that has reserved funds in `account`, and the amount left for other settlements.
     pub(in crate::instructions) fn reservation(&self, account: &Account) -> Option<(Rank, i128)> {
         let holder = self.queue(account).and_then(|queue| Some(queue.reservation?.0));
         Some((holder.into_iter().chain(self.first_earmark(account)).min()?, self.usable_funds(account, LAST_RANK)))
     }
 
-    /// Selects unfunded settlements for netting, in rank order. While gross settlement is paused, settlements that may
+    /// Selects unfunded settlements for netting, in queue order. While gross settlement is paused, settlements that may
     /// be funded are included too. `proceeds` returns the accounts that a settlement pays into.
     pub(in crate::instructions) fn window(&self, proceeds: impl Fn(Rank) -> Vec<Account>) -> QueueWindow {
         let (seeds, is_paused) = (&self.seeds, self.is_gross_paused());
@@ -173,7 +178,7 @@ impl Queues {
         QueueWindow { ranks: ranks.into_iter().collect(), seeds_used: SEEDS_MAX, cursor: cursor.unwrap_or_default() }
     }
 
-    /// Removes the seeds that `window` has used.
+    /// Clears the netting triggers (newly unfunded settlements and newly funded accounts) that `selection` has covered.
     pub(in crate::instructions) fn consume_seeds(&mut self, window: &QueueWindow) {
         let seeds = &mut self.seeds;
         (0..window.seeds_used.min(seeds.unfunded.len())).for_each(|_| _ = seeds.unfunded.pop_last());
@@ -185,7 +190,7 @@ impl Queues {
 #[derive(Debug)]
 pub(in crate::instructions) struct QueueWindow {
     pub(in crate::instructions) ranks: Vec<Rank>,
-    /// The maximum number of seeds of each kind that the window has used.
+    /// The maximum number of newly unfunded settlements, and of newly funded accounts, that this selection has covered.
     seeds_used: usize,
     cursor: Rank,
 }

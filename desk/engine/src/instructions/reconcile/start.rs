@@ -1,4 +1,4 @@
-//! Loads the open instructions into the book at startup, and reconciles them with the journal.
+//! Loads the open instructions into memory at startup, and reconciles them with the journal.
 
 use client::Consistency;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -12,13 +12,14 @@ use crate::instructions::store::{RestoreKind, StoreScan};
 use crate::instructions::sums::{InstructionTotals, TotalsContribution};
 use crate::model::control::HoldLevel;
 
-/// The number of entries per read from the store.
+/// The number of instructions per read from the instruction store.
 const PAGE_ENTRIES: usize = 4_096;
-/// The maximum number of entries that are looked up concurrently.
+/// The maximum number of instructions that are looked up in the journal concurrently at startup.
 const CONCURRENT_LOOKUPS_MAX: usize = 64;
 
 impl Reconciler {
-    /// Loads the book. Call it when the outbox is finished and the journal is current. It can be called again after a failure.
+    /// Loads the open instructions from the store. Call this after the outbox's transactions are resolved and the
+    /// journal has caught up with the ledger. The call can be retried after a failure.
     pub(in crate::instructions) async fn load(&self) -> Result<(), Problem> {
         let position = self.engine.journal.last_position().await?;
         let mut entries = self.scan_unsettled(StoreScan::Open).await?;
@@ -33,7 +34,7 @@ impl Reconciler {
         let found: Vec<_> =
             found.buffered(CONCURRENT_LOOKUPS_MAX).try_collect().await.map_err(|problem: Problem| problem)?;
         if !found.is_empty() {
-            // A failure can be ignored, because the scheduler retries.
+            // Refresh the date from the ledger. A failure can be ignored, because the scheduler retries.
             drop(self.engine.calendar.refresh().await);
         }
         let since = self.engine.calendar.zone().start_of(self.engine.calendar.today());
@@ -59,7 +60,8 @@ impl Reconciler {
                     book.sums.add(&TotalsContribution::new(&entry, entry.state), -1);
                 }
                 let was_settled = entry.end.take().is_some();
-                // Offers are matched again as they are read from the journal.
+                // Discard the match if it was with an offer or its settlement was rolled back. Offers are matched again
+                // as they are read from the journal.
                 entry.partner.take_if(|(side, _)| was_settled || matches!(side, SideId::Offer(_)));
                 entry.is_offered &= offered.is_some();
                 entry.state = if was_settled { QueuedState::OnHold } else { entry.state };
@@ -100,7 +102,7 @@ impl Reconciler {
         Ok(!entry.makes_offers() || reader.settled_by(&entry.terms().id(), Consistency::Linearizable).await?.is_none())
     }
 
-    /// Returns the scanned entries that are open, or whose settlement was rolled back.
+    /// Scans the store, and returns the matching instructions that are open or whose settlement was rolled back.
     async fn scan_unsettled(&self, scan: StoreScan) -> Result<Vec<QueuedInstruction>, Problem> {
         let (mut unsettled, mut before) = (Vec::new(), u64::MAX);
         loop {

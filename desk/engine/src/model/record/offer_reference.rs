@@ -1,4 +1,4 @@
-//! The derived reference of an offer.
+//! The reference under which an offer is proposed on the ledger, derived from the seller's own reference.
 //!
 //! A proposal consumes its reference, even if it is withdrawn. An offer therefore uses a derived reference, which also
 //! gives the buyer's desk the date and the hash of the common reference:
@@ -58,7 +58,7 @@ impl<'a> OfferReference<'a> {
         })
     }
 
-    /// The seller's own reference for a settlement that it has offered.
+    /// Returns the seller and its original reference, if the settlement was proposed by an offer.
     pub(crate) fn seller_reference_of(record: &'a SettlementRecord) -> Option<(Party, SettlementReference)> {
         let (seller, offer) = Self::from_record(record)?;
         Some((seller, offer.seller_reference.parse().ok()?))

@@ -1,4 +1,5 @@
-//! The secret with which a party's desks name and encrypt its markers, and format 1 of their content.
+//! The encoding (format 1) and encryption of markers, the on-ledger records of holds, approvals and cancellations. A
+//! party's desks share a secret key, with which they derive marker names and encrypt the content.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use ledger::identifier::canonical_bytes;
@@ -8,23 +9,25 @@ use crate::model::control::{Control, ControlChain};
 use crate::model::marker::{CONTENT_BYTES, MARKER_PREFIX, NAME_BYTES, marker_reference};
 
 const FORMAT: u8 = 1;
-/// Content is padded to a multiple of this, so that its length says little about its kind.
+/// The block size to which content is padded before encryption, so that its length reveals little about the kind of
+/// change.
 const BLOCK_BYTES: usize = 2 * CONTENT_BYTES;
 
-/// The content of a marker.
+/// The plaintext of a marker, the on-ledger record of a reference's holds, approval and cancellation.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct MarkerContent {
-    /// The id of the reference that the marker controls.
+    /// The id of the reference whose holds, approval and cancellation are recorded.
     pub(crate) subject: NoteId,
     pub(crate) revision: u64,
     pub(crate) control: Control,
-    /// The position of the newest marker that the writing desk knew. Release 0.3.0 ignores this field, and writes
-    /// padding instead.
+    /// The journal position of the newest record for this reference that the writing desk had seen. Release 0.3.0
+    /// ignores this field, and writes padding instead.
     pub(crate) last_seen_position: Option<u64>,
 }
 
 impl MarkerContent {
-    /// Builds the content of the next marker in `chain`.
+    /// Builds the content of the next on-ledger record in `chain`, the reference's history of holds, approvals and
+    /// cancellations.
     pub(crate) const fn next_in_chain(chain: &ControlChain, subject: NoteId, revision: u64, control: Control) -> Self {
         Self { subject, revision, control, last_seen_position: Some(chain.position) }
     }
@@ -40,8 +43,8 @@ impl std::fmt::Debug for MarkerKey {
 }
 
 impl MarkerKey {
-    /// Derives the name of a subject's marker with this number, counting from 0. Without the key, names cannot be
-    /// predicted or linked.
+    /// Derives the lookup name of the on-ledger record with sequence number `number` (from 0) for the reference
+    /// `subject`. Without the key, names cannot be predicted or linked.
     pub(super) fn name(&self, subject: &NoteId, number: u64) -> [u8; NAME_BYTES] {
         let mut name = [0; NAME_BYTES];
         blake3::Hasher::new_keyed(&self.0)
@@ -53,7 +56,8 @@ impl MarkerKey {
         name
     }
 
-    /// Encrypts a marker's content into references, using the random nonce of the marker's terms.
+    /// Encrypts `content` and encodes it as a list of references, starting with the record's lookup name. `nonce` is
+    /// the random nonce of the terms that carry the references.
     pub(super) fn seal(&self, number: u64, nonce: u64, content: &MarkerContent) -> Vec<SettlementReference> {
         let (name, mut bytes) =
             (marker_reference(&self.name(&content.subject, number)), canonical_bytes(&(FORMAT, content)));
@@ -62,8 +66,8 @@ impl MarkerKey {
         [name].into_iter().chain(bytes.chunks(CONTENT_BYTES).map(marker_reference)).collect()
     }
 
-    /// Decrypts a marker's content, or returns `None` if its format is unknown. The party's signature on the ledger
-    /// authenticates the content.
+    /// Decrypts the content that is encoded in `references`, or returns `None` if its format is unknown. The party's
+    /// signature on the ledger authenticates the content.
     pub(super) fn open<'a>(
         &self,
         nonce: u64,
@@ -73,7 +77,8 @@ impl MarkerKey {
         let digits = references.map(|it| it.as_str().strip_prefix(MARKER_PREFIX)).collect::<Option<String>>()?;
         let mut bytes = hex::decode(digits).ok()?;
         self.apply_keystream(name, nonce, &mut bytes);
-        // This byte decodes as an absent `last_seen_position` if older content fills its last block exactly.
+        // Append a zero byte, so that `last_seen_position` decodes as `None` if content from an older release fills its
+        // last block exactly.
         bytes.push(0);
         MarkerContent::deserialize(&mut bytes.strip_prefix(&[FORMAT])?).ok()
     }
@@ -99,7 +104,8 @@ mod tests {
     use super::*;
     use crate::model::control::{Approval, BoundTerms, Hold, HoldLevel, HoldSource};
 
-    /// Desks of different versions have to find and read each other's markers.
+    /// Checks the encrypted encoding against a golden hash, because desks of different versions must find and read each
+    /// other's holds and cancellations.
     #[tokio::test]
     async fn marker_keys_names_and_encoding_are_stable() {
         let key = MarkerKey(LocalLedger::new("desk").client().marker_secret(&Key::from_seed([1; 32])).await.unwrap());

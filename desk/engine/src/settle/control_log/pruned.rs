@@ -1,7 +1,9 @@
-//! Finds the markers that follow pruned markers, for a desk whose journal is missing the pruned part of the ledger.
+//! Finds the next control marker (an on-ledger record of a hold or cancellation) of a reference after a pruned marker.
+//! This search is needed if the ledger pruned markers before the desk's journal received them.
 //!
-//! Markers are found by number, and pruning leaves no trace of how many it has removed. The journal's markers are therefore
-//! indexed by subject. The ledger cannot list references, so it is asked for a fixed range of numbers.
+//! A reference's markers are looked up by sequence number, and the ledger does not record how many it has pruned. To
+//! find the next marker, the desk therefore indexes the journal's markers by the reference that they apply to. The
+//! ledger cannot list references, so the desk queries it for a fixed range of sequence numbers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,32 +16,36 @@ use seams::sync::Mutex;
 use super::{ControlLog, decrypt_marker};
 use crate::model::marker::marker_reference;
 
-/// The maximum number of consecutive pruned markers that a search on the ledger can skip.
+/// How many sequence numbers the desk probes on the ledger when it searches for the next hold or cancellation record
+/// (control marker) after a pruned record.
 const PRUNED_RUN_MAX: u64 = 64;
-/// Bounds the search for a marker's number. A hold every second would take twelve days to reach it.
+/// The upper bound when searching for the sequence number of a control marker (an on-ledger record of a hold or
+/// cancellation). At one hold per second, a reference would take twelve days to reach this bound.
 const MARKER_NUMBER_MAX: u64 = 1 << 20;
-/// The maximum number of unsuccessful searches cached per party. The cache helps because an instruction is read several
-/// times in quick succession.
+/// The maximum number of cached ledger searches per party that found no hold or cancellation record. The cache helps
+/// because the desk reads an instruction's hold state several times in quick succession.
 const CACHED_MISSES_MAX: usize = 4_096;
 
-/// The index and cache for searching one party's markers.
+/// The index and cache for finding one party's control markers (on-ledger records of holds and cancellations).
 #[derive(Debug, Default)]
 pub(super) struct MarkerSearch {
     index: tokio::sync::Mutex<SubjectIndex>,
-    /// Unsuccessful searches, as subject, number and batch: before that batch, the ledger has no later marker for the
-    /// subject.
+    /// The ledger searches that found no later hold or cancellation record, cached so that they are not repeated. Each
+    /// entry is `(reference id, sequence number searched after, batch up to which the result is valid)`.
     misses: Mutex<BTreeSet<(NoteId, u64, u64)>>,
 }
 
 #[derive(Debug, Default)]
 struct SubjectIndex {
-    /// How many of the journal's markers have been read.
+    /// The number of the journal's control markers (records of holds and cancellations) that have been indexed so far.
     indexed_count: usize,
     numbers: BTreeSet<(NoteId, u64)>,
 }
 
 impl ControlLog {
-    /// The number of a subject's first marker after a missing one. The ledger retains references from `retained_from` on.
+    /// Returns the sequence number of a reference's next unpruned control marker (hold or cancellation record).
+    /// `subject` is the reference's id, `missing` is the sequence number that was not found, and `retained_from` is the
+    /// first batch whose references the ledger retains.
     pub(super) async fn next_retained_marker(
         &self,
         party: Party,
@@ -79,7 +85,8 @@ impl ControlLog {
         Ok(try_join_all((missing + 1..=missing + PRUNED_RUN_MAX).map(probe)).await?.into_iter().flatten().next())
     }
 
-    /// Adds the journal's new markers to the index. Cancel-safe.
+    /// Indexes the party's control markers (records of holds and cancellations) that the journal has received since the
+    /// last call. This method is cancel-safe.
     async fn update_index(&self, party: Party, index: &mut SubjectIndex) -> Result<(), Problem> {
         let key = self.key(party).await?;
         while let Some(name) = self.journal.markers().nth(&party, index.indexed_count) {

@@ -16,14 +16,14 @@ use crate::settle::proposals::{expect_open, is_cancellation_complete, no_locked_
 use crate::settle::resolver::{Commitment, DeskOperation, ProposalName, expect_recorded_as};
 use crate::settle::swap::DeskSwap;
 
-/// The maximum number of references and proposals in a forecast. Each takes a few hundred bytes.
+/// The maximum number of references and proposals that one dry run tracks. Each takes a few hundred bytes.
 const ENTRIES_MAX: usize = 200_000;
 const EARLIER_FUNDS_WARNING: &str = "this instruction needs funds from earlier instructions in the request, which run concurrently: send it after \
      they have settled";
 
 #[derive(Debug, Default)]
 pub(super) struct Forecast {
-    /// The references used so far, each with the index and commitment of its instruction.
+    /// The references used so far in the dry run, each with its instruction's index and ledger operation.
     references: BTreeMap<OrderingKey, (usize, Commitment)>,
     swaps: BTreeMap<TermsId, ForecastSwap>,
     /// Each party's free balances, read from the ledger when the party first had to pay.
@@ -35,9 +35,10 @@ pub(super) struct Forecast {
 #[derive(Debug, Clone)]
 struct ForecastSwap {
     legs: Vec<Leg>,
-    /// The index of each funded leg, and whether its allocation can still settle.
+    /// The legs whose funds are locked in an allocation, as `(leg index, whether the allocation is unexpired)`.
     locked_legs: Vec<(u16, bool)>,
-    /// The event that would end the swap, and the index of the instruction that causes the event.
+    /// The event that would close the swap (settlement, rejection or withdrawal), and the index of the instruction that
+    /// causes it. `None` while the swap would stay open.
     end: Option<(EventKind, usize)>,
 }
 
@@ -46,15 +47,16 @@ struct ForecastStep {
     verb: &'static str,
     kind: EventKind,
     legs: Vec<Leg>,
-    /// The legs whose payers pay now.
+    /// The legs whose payers are debited by this instruction.
     paid: Vec<Leg>,
-    /// The parties that receive funds in this step, each with the leg concerned.
+    /// The funds that the instruction would pay out or refund, as `(receiving party, leg)`.
     received: Vec<(Party, Leg)>,
     swap: Option<(TermsId, ForecastSwap)>,
 }
 
 impl Forecast {
-    /// Applies an instruction to the forecast and returns its preview. Changes nothing if the instruction would fail.
+    /// Applies an instruction to the dry run's predicted state and returns its preview. Changes nothing if the
+    /// instruction would fail.
     pub(super) async fn add(
         &mut self,
         request: &DryRunRequest,
@@ -103,7 +105,8 @@ impl Forecast {
         }
     }
 
-    /// If the instruction repeats an earlier use of its reference, returns a description of that use and its terms id.
+    /// If the instruction repeats an existing settlement or an earlier instruction in the dry run, returns a summary
+    /// for the preview and the terms id. Fails if the reference was used with different details.
     fn find_repeat(
         &self,
         party: &Party,
@@ -142,7 +145,8 @@ impl Forecast {
         }
     }
 
-    /// Checks whether a swap repeats an earlier one-step or two-step settlement with the same legs and references.
+    /// Checks whether an earlier swap or accepted proposal in the dry run already settles the same legs under the same
+    /// references. If so, returns a summary for the preview and the terms id.
     fn find_repeated_swap(&self, swap: &DeskSwap) -> Result<Option<(String, Option<TermsId>)>, EngineError> {
         let uses: Vec<_> = ordering_keys(swap).map(|key| self.references.get(&key)).collect();
         let Some((index, earlier)) = uses.iter().flatten().next() else { return Ok(None) };
@@ -196,7 +200,8 @@ impl Forecast {
         })
     }
 
-    /// Resolves a proposal name to a terms id using only the dry run's state, which takes precedence over the ledger's.
+    /// Returns a proposal's terms id without querying the ledger. A reference is looked up among the dry run's earlier
+    /// instructions, which take precedence over the ledger's records.
     fn resolve_terms(&self, name: &ProposalName) -> Option<TermsId> {
         match name {
             ProposalName::Terms(terms) => Some(*terms),
@@ -230,7 +235,7 @@ impl Forecast {
         }
     }
 
-    /// Applies a step to the forecast if its payers have sufficient funds.
+    /// Applies one instruction's predicted effect to the dry run's state, if the payers have sufficient funds.
     async fn apply_step(
         &mut self,
         desk: &DryRuns,
@@ -265,7 +270,7 @@ impl Forecast {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(unknown) => {
                     let sums = desk.holdings.balances(&party).await?.into_iter();
-                    // A balance can exceed the largest quantity.
+                    // Saturate at `i128::MAX`, because a balance can exceed the largest quantity.
                     let free =
                         sums.map(|(asset, balances)| (asset, balances.free.to_string().parse().unwrap_or(i128::MAX)));
                     unknown.insert(free.collect())

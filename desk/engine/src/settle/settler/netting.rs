@@ -28,7 +28,7 @@ impl Settler {
     /// were queued.
     pub(crate) async fn net_queued(&self, trades: Vec<NettedTrade>) -> Result<Vec<SettlementRecord>, NettingFailure> {
         let committer = &self.committer;
-        // Acquire the locks in the same order as a swap does.
+        // Lock the references in sorted order, as swaps do, to avoid deadlocks.
         let references = trades.iter().flat_map(|trade| &trade.references);
         let ids: BTreeSet<NoteId> = references.map(|(by, it)| NoteId::of_reference(by, it)).collect();
         let locks: Vec<_> = ids.iter().map(|id| committer.locks.acquire(*id.as_bytes())).collect();
@@ -36,7 +36,8 @@ impl Settler {
         for lock in &locks {
             guards.push(lock.lock().await);
         }
-        // The journal also detects references that the ledger has pruned, and lookalike references.
+        // Check the journal for references that are already in use. Unlike the ledger, the journal also detects pruned
+        // references and references that only look identical.
         for (index, trade) in trades.iter().enumerate() {
             if committer
                 .lookup

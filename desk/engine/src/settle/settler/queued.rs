@@ -26,8 +26,8 @@ impl Settler {
         self.committer.swap_once(&self.names, &KeyOwner, swap).await
     }
 
-    /// Accepts exactly the given allocation, because a later allocation with the same terms may be an offer for another
-    /// date.
+    /// Accepts a seller's offer for a queued instruction. Spends exactly the given allocation, because a later
+    /// allocation with the same terms may be an offer for another date.
     pub(crate) async fn accept_queued(
         &self,
         party: &Party,

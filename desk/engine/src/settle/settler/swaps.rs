@@ -30,8 +30,8 @@ impl Committer {
             guards.push(lock.lock().await);
         }
         if self.lookup.find_all_recorded(&swap.references).await?.iter().any(Option::is_some) {
-            // Recheck against a current journal: a proposal may have settled, and a restore may have undone any
-            // settlement.
+            // Catch up with the ledger and check the references again, because a proposal may have settled, or a
+            // restore from backup may have undone the settlement.
             Box::pin(self.follower.until_current()).await.map_err(outcome_unknown)?;
             if let Some(record) = swap.find_repeat(names, self.lookup.find_all_recorded(&swap.references).await?)? {
                 return Ok(record);
@@ -42,7 +42,8 @@ impl Committer {
                 let recorded = self.journal.find_by_terms(swap.terms.id()).await.map_err(outcome_unknown)?;
                 Ok(recorded.ok_or_else(|| outcome_unknown("the settlement is not in the journal"))?)
             }
-            // Another desk may have executed the same swap and consumed the funds.
+            // After a conflict, look up the swap on the ledger, because another desk may have executed it and consumed
+            // the funds.
             Err(error) if error.is_conflict() => Box::pin(self.find_swap_on_ledger(names, swap)).await?.ok_or(error),
             Err(error) => Err(error),
         }

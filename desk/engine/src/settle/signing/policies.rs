@@ -23,9 +23,9 @@ const SIGNATURE_FORMAT_HINT: &str = "must be 64 bytes in hexadecimal, or for a P
 pub struct PolicySignature {
     /// The party that the key signs for. Required only if the transaction has several signers.
     pub party: Option<String>,
-    /// The `policy.id` returned by `prepare`.
+    /// The id of the signing policy, as returned by `prepare` in `policy.id`.
     pub policy: String,
-    /// The entry of `policy.keys` that signed.
+    /// The public key that signed, as listed in `policy.keys`.
     pub key: String,
     /// The 64-byte signature in hexadecimal. A P-256 signature may also be in DER.
     pub signature: String,
@@ -37,7 +37,8 @@ impl ExternalSigning {
         Ok(self.client.policy(party, Consistency::Linearizable).await?.state().cloned())
     }
 
-    /// The message to sign for a transaction that the desk has prepared, and the policy of its only signer.
+    /// Returns the message to sign for a prepared transaction. If the transaction has exactly one signer and that
+    /// signer has a signing policy, also returns the policy.
     pub async fn message_to_sign(&self, prepared: &Prepared) -> Result<([u8; 48], Option<PolicyState>), Problem> {
         if let [party] = prepared.required_signers()
             && let Some(state) = self.policy_of(party).await?
@@ -47,11 +48,11 @@ impl ExternalSigning {
         Ok((prepared.body().signed_message(), None))
     }
 
-    /// Parses a read credential. If `key` is given, `text` holds only the credential's content and that policy key's
-    /// signature.
+    /// Parses a read credential. If `key` is given, it is a key of the party's signing policy, and `text` must be the
+    /// unsigned credential followed by that key's signature.
     ///
     /// # Errors
-    /// If the text is malformed, or the key may not read for the party now.
+    /// Fails if the text is malformed, or the key is not currently authorised to read the party's data.
     pub async fn read_credential(&self, text: &str, key: Option<&str>) -> Result<ReadCredential, Problem> {
         let Some(key) = key.map(|key| parse_field::<PublicKey>("key", key)).transpose()? else {
             let credential: ReadCredential = parse_field("pass", text)?;
@@ -105,7 +106,8 @@ impl ExternalSigning {
         signers.retain(|signer| !quorums.contains_key(signer));
         for (party, (id, signatures)) in quorums {
             let state = self.policy_of(&party).await?;
-            // a transaction may have committed under an earlier policy, which only the ledger can tell
+            // Skip the check for signatures under an earlier signing policy, because only the ledger knows whether the
+            // transaction already committed under that policy.
             if state.as_ref().is_none_or(|state| state.id.version <= id.version) {
                 let checked =
                     Authorization::Policy { id, signatures }.check(state.as_ref().map(|it| (&it.id, &it.policy)));
@@ -129,7 +131,8 @@ fn parse_policy_id(text: &str) -> Option<PolicyId> {
     borsh::from_slice(&canonical_bytes(&(version.parse::<u64>().ok()?, hash.parse::<Hash>().ok()?))).ok()
 }
 
-/// OpenSSL and cloud key services return ECDSA signatures in DER, and with `s` in either half of its range.
+/// Decodes a raw 64-byte signature or a DER-encoded P-256 signature, and normalises it. OpenSSL and cloud key services
+/// return ECDSA signatures in DER, with either a high or a low `s`.
 fn decode_signature(key: &PublicKey, bytes: &[u8]) -> Option<Signature> {
     let der = || {
         let [0x30, length, integers @ ..] = bytes else { return None };
@@ -141,7 +144,8 @@ fn decode_signature(key: &PublicKey, bytes: &[u8]) -> Option<Signature> {
     bytes.try_into().ok().or_else(der).map(|bytes| key.normalize(Signature::from_bytes(bytes)))
 }
 
-/// Splits off an unsigned integer, padded to 32 bytes.
+/// Parses the unsigned DER integer at the start of `bytes`. Returns the integer, padded to 32 bytes, and the remaining
+/// bytes.
 fn der_integer(bytes: &[u8]) -> Option<([u8; 32], &[u8])> {
     let [0x02, length, rest @ ..] = bytes else { return None };
     let (digits, rest) = rest.split_at_checked(usize::from(*length))?;

@@ -95,7 +95,8 @@ impl Browser {
         browser
     }
 
-    /// Checks that no script has failed and that the security policy has blocked nothing.
+    /// Closes the browser, after checking that no script has failed and that the content security policy has blocked
+    /// nothing.
     pub async fn close(self) {
         let complaints = self.driver.get_log("browser").await.unwrap();
         let is_ours = |text: &&str| !text.contains("Failed to load resource") && !text.contains("[DOM]");

@@ -68,7 +68,7 @@ async fn two_parties_swap_manually_and_the_proof_verifies_offline() {
     }
     enter_proposal(&browser, "alice", "T-1", "1000.50").await;
     browser.wait_for_text("#review", "alice pays 1000.50 USD to bob").await;
-    // a second Enter does nothing
+    // Pressing Enter again must not confirm the review screen.
     browser.send(&[]).await;
     browser.check_layout("review").await;
     browser.click("#back").await;
@@ -363,7 +363,7 @@ async fn a_user_resolves_the_exceptions_on_the_today_page() {
     browser.click("#settlement").await;
     browser.wait_for_text("#life", "Settled").await;
     browser.follow("Today").await;
-    // the trade has brought the cash that B-2 waited for
+    // Payment B-2 also settles, because the trade gave Bob the cash to fund it.
     browser.wait_for_text("#sums", "3 of 4 settled").await;
     let file = b"reference,payer,payee,amount\nF-1,alice,bob,600000.00 USD\nF-2,alice,bob,600000.00 USD\n";
     drop_file(&browser, "large.csv", file).await;

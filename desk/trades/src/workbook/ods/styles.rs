@@ -11,26 +11,27 @@ use crate::workbook::format::{CODE_BYTES_MAX, NumberFormat};
 use crate::workbook::styles::check_style_count;
 use crate::workbook::too_large_error;
 
-/// The following limits bound the memory used by styles and the time to look up a style.
+/// The maximum length of an ods style name, in bytes. The limit bounds the memory that styles use.
 const NAME_BYTES_MAX: usize = 256;
 const PLACEHOLDERS_MAX: usize = 64;
 const PARENTS_MAX: usize = 16;
 
 #[derive(Default)]
 pub(super) struct OdsStyles {
-    /// The data style and the parent of each cell style.
+    /// The names of each cell style's data style (number format) and parent style, keyed by the cell style's name.
     cell_styles: BTreeMap<String, (Option<String>, Option<String>)>,
     /// The format code of each data style. A style that refers to an unknown style is omitted.
     formats: BTreeMap<String, (String, NumberFormat)>,
     current_style: Option<DataStyle>,
 }
 
-/// A data style that is being read.
+/// An ods data style (number format) that is being parsed.
 #[derive(Default)]
 struct DataStyle {
     name: Option<String>,
     is_percentage: bool,
-    /// The conditional sections, which precede the style's own section.
+    /// The format code sections with a condition, such as `[>=0]0.00;`. They precede `code` in the complete format
+    /// code.
     conditional_sections: String,
     code: String,
     /// The offset in `code` at which to insert the next text, while a text element is open.
@@ -81,7 +82,8 @@ impl OdsStyles {
         {
             return Err(too_large_error("a number format is too long"));
         }
-        // In an ods, each of a format's up to four sections is a separate style.
+        // Divide the format count by four, because an ods file stores each section of a format (up to four) as a
+        // separate style.
         check_style_count(self.cell_styles.len(), self.formats.len() / 4)
     }
 
@@ -125,7 +127,8 @@ impl DataStyle {
     }
 
     fn append_number_code(&mut self, number: &XmlAttributes<'_>) -> Result<(), UnreadableFile> {
-        /// More digits than a spreadsheet stores, so that embedded text always falls between two placeholders.
+        /// The number of integer digit placeholders to generate. It exceeds the digits that a spreadsheet stores, so
+        /// that embedded text always falls between two placeholders.
         const INTEGER_PLACEHOLDERS: usize = 20;
         let count = |name| {
             number
@@ -147,14 +150,16 @@ impl DataStyle {
                 }
             }
         }
-        // A factor that is not a power of 1,000 leaves literal digits, which are reported as unknown text.
+        // Translate each factor of 1,000 into a comma. Any other display factor leaves literal digits in the code, so
+        // the format is later reported as not understood.
         let factor = number.get("display-factor").unwrap_or_default().replace("000", ",");
         self.code += &factor.strip_prefix('1').unwrap_or(&factor).replace('0', "\\0");
         Ok(())
     }
 }
 
-/// The format of a cell whose style does not explain its displayed text, for example because of conditional formatting.
+/// Infers a number format from a cell's displayed text. Used when the cell's style does not produce that text, for
+/// example because of conditional formatting.
 pub(super) fn infer_format(displayed: &str, stored: Decimal, is_percentage: bool) -> NumberFormat {
     if displayed.trim_matches('#').is_empty() || number::describe_corruption(displayed).is_some() {
         return NumberFormat::parse(if is_percentage { "General%" } else { "General" });
