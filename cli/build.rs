@@ -6,14 +6,14 @@ use std::process::Command;
 
 /// The directory of libz3 in a release package, relative to the binary.
 const PACKAGED_LIBRARY_PATH: &str = "$ORIGIN/../lib/seriatim";
-/// The C file with the allocator's settings. It is linked as an object file: from a library, the linker would skip the
-/// unreferenced definition, and the allocator's default would apply.
+/// The C file that defines the memory allocator's settings. It is linked as an object file, because the linker would
+/// drop the unreferenced definition from a library.
 const ALLOCATOR_CONFIG_SOURCE: &str = "cli/src/malloc_conf.c";
 
 /// The environment variable that supplies the commit hash when the sources are not a git checkout, as in a container.
 const COMMIT_VARIABLE: &str = "SERIATIM_COMMIT";
 
-/// The workspace's root. The test harness shares this script, and its package is at another depth.
+/// Finds the workspace root by searching upwards, because this build script is shared by packages at different depths.
 fn workspace() -> &'static Path {
     let package = Path::new(env!("CARGO_MANIFEST_DIR"));
     package.ancestors().find(|directory| directory.join("Cargo.lock").exists()).unwrap_or(package)
@@ -31,7 +31,7 @@ fn commit_hash() -> Option<String> {
     if let Some(hash) = env::var(COMMIT_VARIABLE).ok().filter(|hash| !hash.is_empty()) {
         return Some(hash);
     }
-    // `HEAD` changes with the branch, and `logs/HEAD` with every commit.
+    // Rerun the build script when the branch changes (`HEAD`) or a commit is made (`logs/HEAD`).
     for name in ["HEAD", "logs/HEAD"] {
         let file = git(&["rev-parse", "--path-format=absolute", "--git-path", name])?;
         if Path::new(&file).exists() {

@@ -1,4 +1,4 @@
-//! Makes the check of the build prerequisites run early in the build. See the `prerequisites` crate.
+//! This build script makes Cargo check the build prerequisites early in the build. See the `prerequisites` crate.
 
 fn main() {
     prerequisites::wait();

@@ -16,11 +16,13 @@ pub fn parse_arguments<T: Parser>() -> T {
     T::try_parse_from(normalised_process_arguments(T::command)).unwrap_or_else(|error| exit_with(&error))
 }
 
-/// Parses the arguments of `seriatim` itself, which also has shortcuts and grouped help. Exits if they are invalid.
+/// Parses the command line of the `seriatim` binary, with support for command aliases and grouped help. Exits if the
+/// arguments are invalid.
 pub(crate) fn parse_product_arguments() -> Cli {
     let arguments = help::delegate_harness_help(Cli::command, normalised_process_arguments(command_tree));
     Cli::try_parse_from(shortcuts::expand_shortcut(&arguments)).unwrap_or_else(|error| {
-        // The whole tree is built only for help and errors, which then name the command as it was typed.
+        // Parsing failed, so parse again with the command aliases included. Help and error messages then show the
+        // command as the user typed it.
         let as_typed = help::with_headings(command_tree()).try_get_matches_from(arguments);
         exit_with(&as_typed.err().unwrap_or(error))
     })
@@ -32,7 +34,8 @@ fn normalised_process_arguments(root_command: fn() -> Command) -> Vec<OsString> 
     if raw_arguments.iter().all(is_plain) { raw_arguments } else { normalise_arguments(&root_command(), raw_arguments) }
 }
 
-/// Exits as clap does, but does not repeat an oversized argument in full.
+/// Prints a clap error or help text and exits. An overlong error message is shortened, because it may quote a huge
+/// argument.
 fn exit_with(error: &clap::Error) -> ! {
     let is_help = !error.use_stderr() || error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand;
     let message = abridged(error.to_string(), MESSAGE_BYTES_MAX);
@@ -67,7 +70,7 @@ struct ArgumentCursor<'a> {
 }
 
 impl<'a> ArgumentCursor<'a> {
-    /// Moves past an argument, and returns it without empty items if it is a list.
+    /// Advances the cursor past the argument `text`, and returns the argument with any empty list items removed.
     fn normalise(&mut self, text: &str) -> String {
         let value_of = |option: Option<&Arg>, value: &str| match option.and_then(Arg::get_value_delimiter) {
             Some(_) => normalise_list(value),

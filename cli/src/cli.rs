@@ -61,7 +61,7 @@ pub struct Cli {
     command: CliCommand,
 }
 
-// The help lists the commands under the headings in help.rs.
+// `--help` groups these commands under the headings that `help.rs` defines.
 #[derive(Debug, Subcommand)]
 enum CliCommand {
     /// Write the keys, certificates and settings of a hardened cluster, and finish its setup
@@ -131,14 +131,15 @@ impl Cli {
         }
     }
 
-    /// The runtime for the command. A prover needs only one thread for its network, because it proves on a thread of its own.
+    /// Configures the Tokio runtime for the command. A prover gets a single-threaded runtime, which handles only
+    /// networking, because proofs run on a dedicated thread.
     pub fn runtime(&self) -> tokio::runtime::Builder {
         if matches!(self.command, CliCommand::Prover(_)) {
             return tokio::runtime::Builder::new_current_thread();
         }
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
-        // Leave one core for the threads that apply, validate and write. On two cores, this also avoids wake-ups
-        // between workers.
+        // Use one Tokio worker fewer than there are cores, leaving a core for the threads that validate, apply and
+        // store transactions. On two cores, the single worker also avoids cross-thread wake-ups.
         let processes_transactions = matches!(
             self.command,
             CliCommand::Node(_) | CliCommand::Validator(_) | CliCommand::Desk(_) | CliCommand::Bench(_)
@@ -205,7 +206,8 @@ pub fn command_tree() -> Command {
     shortcuts::add_shortcuts(Cli::command())
 }
 
-/// A random number that distinguishes this run's parties from those of other runs.
+/// Returns a random id for a benchmark or demo run. Party keys are derived from the id, so different runs use different
+/// parties.
 #[must_use]
 pub fn random_run_id() -> u64 {
     seams::next_u64(&seams::OsEntropy)

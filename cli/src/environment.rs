@@ -13,10 +13,10 @@ use service::settings::{list_items, trim_padding, trim_quotes};
 /// The prefixes of the environment variables that this binary reads: Seriatim's own settings, OpenTelemetry tracing and
 /// S3.
 const VARIABLE_PREFIXES: [&str; 3] = ["SERIATIM_", "OTEL_", "AWS_"];
-/// The variable with the endpoint list, which the argument parser splits itself.
+/// The environment variable that contains the comma-separated endpoint list, which the argument parser splits.
 const ENDPOINTS_VARIABLE: &str = "SERIATIM_ENDPOINTS";
-/// The variable with the ledger's name. Its quotes are not stripped, because an existing ledger may have been named
-/// with them, and the name can never change.
+/// The environment variable that contains the ledger's name. Quotes are not stripped from it, because they may be part
+/// of an existing ledger's name, which can never change.
 const CLUSTER_VARIABLE: &str = "SERIATIM_CLUSTER";
 
 /// Re-executes the binary with a normalised environment if any setting needs normalising. A multi-threaded process
@@ -60,7 +60,7 @@ fn normalise_value(name: &str, value: &str) -> String {
     match name {
         CLUSTER_VARIABLE => trim_padding(value).to_owned(),
         ENDPOINTS_VARIABLE => normalise_list(bare),
-        // Keep the quotes if a path with that exact name exists, because it holds the data of earlier runs.
+        // Preserve the quotes if a path that includes them exists, because earlier runs stored their data at that path.
         _ if bare != trimmed && Path::new(trimmed).exists() => trimmed.to_owned(),
         _ => bare.to_owned(),
     }

@@ -13,8 +13,8 @@ use futures::future::LocalBoxFuture;
 
 pub use arguments::parse_arguments;
 
-/// The binary's entry point. This function is in the library because asynchronous code is compiled where it is awaited,
-/// so the binary crate would otherwise compile that code again.
+/// Runs the `seriatim` binary. The entry point is defined in the library so that the binary crate does not compile the
+/// asynchronous code a second time.
 #[must_use]
 pub fn main() -> ExitCode {
     environment::normalise_settings();
@@ -36,8 +36,8 @@ pub fn run(runtime: &mut tokio::runtime::Builder, command: LocalBoxFuture<'_, an
     };
     let result = runtime.block_on(async {
         let result = command.await;
-        // This runs on a separate thread, because it waits for work of this runtime. A panic in it would have aborted the
-        // process.
+        // Shut down tracing on a blocking thread, because the shutdown waits for tasks on this runtime. The join error
+        // can be ignored, because a panic aborts the process.
         drop(tokio::task::spawn_blocking(service::telemetry::shut_down_traces).await);
         result
     });

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use tikv_jemallocator::Jemalloc;
 
-/// RocksDB uses this allocator as well.
+/// The global allocator, jemalloc, which RocksDB also uses.
 #[global_allocator]
 static ALLOCATOR: Jemalloc = Jemalloc;
 

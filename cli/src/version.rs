@@ -4,7 +4,8 @@ use std::sync::LazyLock;
 
 use ledger::protocol::Protocol;
 
-/// The release, the commit, the newest protocol, and whether this is the quick build.
+/// Returns the version string: the release number, Git commit and newest protocol version. Debug builds are labelled
+/// "quick build".
 #[must_use]
 pub fn version() -> &'static str {
     static VERSION: LazyLock<String> = LazyLock::new(|| {

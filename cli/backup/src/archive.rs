@@ -1,4 +1,5 @@
-//! Reads a repository as the ledger's archive, through its [index](crate::index). Reading needs no write access.
+//! Reads the ledger's archived history from a backup repository, using the repository's [index](crate::index). Reading
+//! needs no write access.
 
 mod catalog;
 mod search;
@@ -34,13 +35,14 @@ impl ArchiveReader {
         Self { catalog: Mutex::new(Catalog::new(repository.clone(), None)), repository }
     }
 
-    /// Creates a reader that ignores index entries for objects that are not in the listing `log`.
+    /// Creates a reader that ignores the index entries of deleted objects. `log` lists the batch ranges of the log
+    /// objects that still exist.
     pub(crate) fn with_listing(repository: Repository, log: Vec<(u64, u64)>) -> Self {
         Self { catalog: Mutex::new(Catalog::new(repository.clone(), Some(log))), repository }
     }
 
-    /// Runs a read against the catalog. If an object is missing, refreshes the catalog and retries once, because the
-    /// writer may have merged index runs.
+    /// Runs `read` on the cached index. If an object is missing, reloads the index and retries once, because the writer
+    /// may have merged index files in the meantime.
     async fn read<T>(&self, read: impl Fn(&mut Catalog) -> StorageFuture<'_, T>) -> Result<T, Problem> {
         let mut catalog = self.catalog.lock().await;
         if catalog.is_empty() {

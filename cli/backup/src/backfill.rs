@@ -19,9 +19,11 @@ use crate::{
     ArchiveReader, BackupPlan, LogRetention, RecoveryTarget, Repository, RepositoryFault, SnapshotName, recover,
 };
 
-/// The directory of markers that record which sources have been searched for missing batches, so that none is
-/// downloaded twice. A marker's name holds a snapshot's last and first batch, or 0 and the hash of a previous
-/// repository's location.
+/// The directory that records which snapshots and previous repositories have been searched for missing batches, so that
+/// none is downloaded twice.
+///
+/// Each record is an empty object whose name consists of two numbers. For a snapshot, they are its last and first
+/// batch. For a previous repository, they are 0 and the hash of its location.
 const SEARCHED_MARKERS_DIRECTORY: &str = "searched";
 
 /// The repository that held the ledger's log before a restore, or before a change of bucket or key.
@@ -34,7 +36,8 @@ pub struct PreviousRepository {
 }
 
 impl Repository {
-    /// Returns the batches up to `newest` that the retention settings require but that are missing from the log.
+    /// Returns the batches, up to batch `newest`, that are missing from the stored log although the retention settings
+    /// require them.
     pub(crate) async fn missing_batches(
         &self,
         plan: &BackupPlan,
@@ -63,8 +66,8 @@ impl Repository {
         let (searched, mut candidates, mut first_possible) =
             (self.list_numbered(SEARCHED_MARKERS_DIRECTORY).await?, Vec::new(), 1);
         for snapshot in source.readable_snapshots().await? {
-            // A later snapshot's history never starts earlier, so only the first snapshot after a batch needs to be
-            // searched for that batch.
+            // Look for each missing batch only in the first snapshot taken after it. If that snapshot has already
+            // pruned the batch, so have all later snapshots.
             let earlier = searched.iter().filter(|(batch, _)| (1..=snapshot.batch).contains(batch));
             first_possible = earlier.map(|(_, first_batch)| *first_batch).fold(first_possible, u64::max);
             let needed = missing.intersection(&(first_possible..=snapshot.batch).into());
@@ -74,7 +77,8 @@ impl Repository {
         Ok(candidates)
     }
 
-    /// Copies the missing batches that the snapshots up to batch `last` contain. Each such snapshot is unpacked in the directory for temporary files.
+    /// Copies missing batches into the log from the snapshots of `source`, using only snapshots up to batch `last`.
+    /// Each snapshot is unpacked in the system's temporary directory.
     pub(crate) async fn backfill_from_snapshots(
         &self,
         source: &Self,
@@ -86,7 +90,7 @@ impl Repository {
             self.unsearched_snapshots(source, missing).await?.into_iter().take_while(|(it, _)| it.batch <= last)
         {
             tracing::info!(snapshot = snapshot.batch, wanted = %needed, "searching a snapshot for batches that the log lacks");
-            // a corrupt snapshot must not keep the others from being searched
+            // Continue after an error, so that one corrupt snapshot does not prevent searching the others.
             result = result.and(
                 self.copy_from_snapshot(source, snapshot, &needed)
                     .await
@@ -104,8 +108,9 @@ impl Repository {
     ) -> Result<BatchSet, RepositoryFault> {
         let (backup, pin) =
             recover(source.clone(), Some(RecoveryTarget::Batch(snapshot.batch)), Some(snapshot.batch)).await?;
-        // Release the pin now, because retention never deletes an unsearched snapshot. After a failure, the pin would
-        // also retain every later snapshot.
+        // Release the snapshot's deletion lock (pin) now, because a pin left behind by a failure would block the
+        // deletion of all later snapshots. This is safe, because a snapshot is never deleted before it has been
+        // searched for missing batches.
         pin.release().await;
         let scratch = ScratchDirectory::below(&std::env::temp_dir()).map_err(snapshot_search_problem)?;
         let directory = scratch.path().join("snapshot");
@@ -126,8 +131,8 @@ impl Repository {
         Ok(available)
     }
 
-    /// Copies the missing batches from the previous repository, and records the restore that ended it. Once the log is complete,
-    /// that repository is never opened again.
+    /// Copies missing batches, and the records of the ledger's restores, from the previous repository. Once no batch is
+    /// missing, the previous repository is never opened again.
     pub(crate) async fn continue_from(
         &self,
         previous: &PreviousRepository,
@@ -172,7 +177,9 @@ impl Repository {
         self.backfill_from_snapshots(&repository, last_shared, missing).await
     }
 
-    /// Returns the last batch that both repositories have, if its head is the same. A head commits to all earlier outcomes.
+    /// Checks that this repository and `source` have the same history, and returns the last batch that both contain.
+    /// Fails if they share no batch, or if their heads for that batch differ. One comparison suffices, because a head
+    /// commits to all earlier outcomes.
     async fn require_shared_batch(
         &self,
         source: &ArchiveReader,
@@ -203,7 +210,8 @@ impl Repository {
             let batch_missing =
                 || RepositoryFault::NotContinued(format!("batch {first} has disappeared from the previous repository"));
             let last = object.batches.last().ok_or_else(batch_missing)?.head.batch;
-            // The batches before the range may come from a snapshot that predates their attestations.
+            // Also copy the attestations of earlier batches, because those batches may be backfilled from a snapshot
+            // that was taken before they were attested.
             let mut late_attestations = source.stored_attestations(first, last).await?;
             late_attestations.retain(|it| it.attestation.findings.statement.last_batch < *batches.start());
             for Numbered { number, attestation } in

@@ -1,4 +1,4 @@
-//! The errors of a repository.
+//! The error type of backup repository operations.
 
 use std::error::Error;
 use std::io::ErrorKind;
@@ -7,19 +7,19 @@ use node::backup::BackupFault;
 use proto::Problem;
 use service::lost_state::LostStateFault;
 
-/// Why a repository of backups cannot be used.
+/// An error from an operation on a backup repository.
 #[derive(Debug, thiserror::Error)]
 pub enum RepositoryFault {
     /// The location is invalid, or its directory cannot be created.
     #[error("{0}. Specify a directory, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH")]
     Location(String),
-    /// The storage failed, and a retry would not help.
+    /// A storage request failed permanently, so a retry would not help.
     #[error("the repository's storage failed: {0}. Check its address, the credentials and its free space")]
     StoreFailed(String),
     /// The storage failed, and a retry may succeed.
     #[error("the repository's storage failed: {0}. Check its address, the credentials and the network")]
     StoreUnavailable(String),
-    /// Another process writes to the repository.
+    /// Another process is already writing to the repository.
     #[error(
         "another process is writing to this repository: {0}. Stop one of the two processes, or use a separate \
          repository for each"
@@ -34,13 +34,14 @@ pub enum RepositoryFault {
     /// The repository is recorded as having existed, but is now missing.
     #[error(transparent)]
     Lost(#[from] LostStateFault),
-    /// The record of the repository's existence cannot be read or written.
+    /// The local file that records the repository's existence cannot be read or written.
     #[error("the inventory cannot be used: {0}. Set --state-dir to a writable directory")]
     Inventory(std::io::Error),
-    /// The key is missing, unreadable or not the repository's.
+    /// The encryption key is missing, unreadable or does not match the repository.
     #[error("{0}")]
     WrongKey(String),
-    /// The named object is missing or corrupt. Command output reports this error as `ObjectCorrupt`.
+    /// The named object is missing or corrupt. Command output reports this error under its released name,
+    /// `ObjectDamaged`.
     #[error(
         "{0} in the repository is missing or corrupt. Try another snapshot with --snapshot, or an earlier point in \
          time with --until"
@@ -51,7 +52,7 @@ pub enum RepositoryFault {
         "{0}. If the ledger was restored or recreated, back it up into a new repository. Otherwise correct --endpoint"
     )]
     Forked(String),
-    /// The ledger has pruned this batch, at which the log ends.
+    /// The repository's log cannot be continued without a gap, because the ledger has already pruned the given batch.
     #[error(
         "the ledger has pruned batch {0}, at which the repository's log ends. Backups resume after the gap with a new \
          snapshot"
@@ -63,7 +64,7 @@ pub enum RepositoryFault {
     /// The previous repository cannot be read, or is not a predecessor of the current repository.
     #[error("{0}")]
     NotContinued(String),
-    /// A node failed.
+    /// A request to a node failed.
     #[error(transparent)]
     Node(#[from] Problem),
     /// A snapshot is invalid, or cannot be restored.
@@ -93,8 +94,7 @@ impl RepositoryFault {
 
 impl From<object_store::Error> for RepositoryFault {
     fn from(fault: object_store::Error) -> Self {
-        // Append the root cause, such as "connection refused", because the outer messages include every layer except
-        // that one.
+        // Append the root cause, such as "connection refused", because the storage library's error message omits it.
         let root_cause = std::iter::successors(fault.source(), |&cause| cause.source()).last();
         let (text, cause) = (fault.to_string(), root_cause.map(ToString::to_string).unwrap_or_default());
         let text = if text.contains(&cause) { text } else { format!("{text}: {cause}") };

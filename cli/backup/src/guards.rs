@@ -1,32 +1,34 @@
-//! The safety mechanisms of a backup repository. The model test disables each in turn, and must then fail. Outside
-//! tests, all are always enabled.
+//! Switches for the safety mechanisms of a backup repository. The simulation test disables one mechanism at a time, and
+//! checks that it detects the resulting bug. Outside tests, every mechanism is enabled.
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Guard {
-    /// Retention does not delete a snapshot that a reader has pinned.
+    /// A snapshot is not deleted while a reader has marked it as in use (pinned it).
     SnapshotPins,
     /// Expired objects are deleted only after a grace period.
     GracePeriod,
-    /// A request that failed is sent again.
+    /// Failed storage requests are retried.
     Retries,
     /// A snapshot expires only if the ledger's clock confirms its age.
     LedgerClock,
     /// A snapshot expires only if the local clock confirms its age.
     LocalClock,
-    /// A single unusually long interval between snapshots does not count towards their age.
+    /// A snapshot's age does not include the longest gap between snapshots if that gap is unusually long, because the
+    /// gap may be a clock jump.
     LongPauseExclusion,
-    /// A writer does not start while another writer is running.
+    /// A backup process does not start writing while another process holds the repository's lease.
     WriterClaim,
     /// A writer that has been replaced can no longer modify the repository.
     WriterFencing,
-    /// A source node must have the incarnation that the repository has recorded.
+    /// The node being backed up must report the cluster incarnation id that the repository has recorded.
     IncarnationCheck,
-    /// A source node's history must contain the repository's newest head.
+    /// The history of the node being backed up must contain the newest head stored in the repository.
     AncestryCheck,
-    /// A source node that has pruned the repository's newest head must be identified by its incarnation or its
-    /// cluster's members.
+    /// The node being backed up must share its incarnation id, or at least one member, with the cluster recorded in the
+    /// repository. This check applies if the node has pruned the newest backed-up batch, so that histories cannot be
+    /// compared.
     MembershipCheck,
-    /// A node is checked again when its snapshot is complete.
+    /// After a node has sent a snapshot, the writer checks again that the node belongs to the repository's ledger.
     RecheckAfterSnapshot,
 }
 

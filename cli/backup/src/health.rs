@@ -6,7 +6,8 @@ use service::health::HealthReport;
 
 use crate::BackupMetrics;
 
-/// Added to twice the planned interval before a backup counts as overdue: enough for an election or a restart.
+/// A backup is overdue after twice its planned interval plus this margin, which allows for a leader election or a
+/// restart.
 const OVERDUE_MARGIN: Duration = Duration::from_secs(60);
 
 impl BackupMetrics {

@@ -1,9 +1,11 @@
 //! The index of a repository's log. It locates batches, attestations and transactions, and can be rebuilt from the log.
 //!
-//! A *run* describes consecutive log objects. Its keys are sorted by hash and divided into pages, so a lookup reads one page of each
-//! run. The [writer](build) merges small runs into larger ones, and readers scan the few objects that no run describes yet.
+//! The index consists of segments ([`IndexRun`]), each of which covers consecutive log objects. A segment's search keys
+//! are sorted by hash and divided into pages, so a lookup reads one page per segment. The [writer](build) merges small
+//! segments into larger ones, and readers scan the few objects that are not indexed yet.
 //!
-//! Invariant: a run's manifest is written after its pages and frontiers. A longer run replaces the runs that it contains.
+//! Invariant: a segment's manifest is written after its key pages and Merkle frontiers. A merged segment replaces the
+//! segments that it contains.
 
 mod build;
 
@@ -21,7 +23,7 @@ use crate::log::LogObject;
 use crate::repository::parse_name_numbers;
 use crate::{Repository, RepositoryFault};
 
-/// The directory of the index's run manifests. The path includes the format version.
+/// The directory that stores the manifest of each index segment. The path includes the format version.
 const RUNS_DIRECTORY: &str = "index/1/runs";
 const KEY_PAGES_DIRECTORY: &str = "index/1/keys";
 const FRONTIERS_DIRECTORY: &str = "index/1/trees";
@@ -29,16 +31,16 @@ const FRONTIERS_DIRECTORY: &str = "index/1/trees";
 /// A key by which an archived transaction can be looked up.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SearchKey {
-    /// The transaction's id.
+    /// The id of the transaction.
     Transaction(TransactionId),
-    /// The id of terms that the transaction proposed, settled or refunded.
+    /// The id of the settlement terms that the transaction proposed, settled or refunded.
     Terms(TermsId),
     /// A reference that any party attached to the transaction.
     Reference(SettlementReference),
 }
 
 impl SearchKey {
-    /// The keys of a batch, each with the position of its transaction.
+    /// Returns the search keys of all transactions in a batch, each paired with the transaction's index in the batch.
     pub(crate) fn keys_in_batch(record: &BatchRecord) -> Result<Vec<(Self, usize)>, BatchFault> {
         let mut keys = Vec::new();
         for (position, (outcome, transaction)) in
@@ -65,21 +67,21 @@ impl SearchKey {
     }
 }
 
-/// The index's metadata for one log object.
+/// The archive index's metadata for one log object (a stored file of consecutive batches).
 #[derive(Debug, Clone, BorshSerialize, BorshDeserialize)]
 pub(crate) struct IndexEntry {
     /// The object's first and last batch.
     pub(crate) batch_range: (u64, u64),
-    /// The size of the Merkle log before the object.
+    /// The number of leaves in the ledger's Merkle tree before the log object's first batch.
     pub(crate) size_before: u64,
-    /// The size of the Merkle log after the object.
+    /// The number of leaves in the ledger's Merkle tree after the log object's last batch.
     pub(crate) size_after: u64,
     pub(crate) bytes: u64,
     /// The batches that the object's attestations cover.
     pub(crate) attested_batches: BatchSet,
     pub(crate) last_attestation: u64,
-    /// The id of the [`Frontiers`] object that stores the Merkle frontier preceding this log object, if that frontier
-    /// is known.
+    /// The id of the index file that stores the Merkle frontier at the start of this log object, or `None` if that
+    /// frontier is unknown.
     pub(crate) frontiers_id: Option<u64>,
 }
 
@@ -100,26 +102,29 @@ impl IndexEntry {
     }
 }
 
-/// Merkle frontiers by their size.
+/// Merkle frontiers, keyed by the number of leaves in the tree.
 pub(crate) type Frontiers = BTreeMap<u64, MerkleFrontier>;
-/// Hashes of keys in ascending order, each with the position of an entry in its run.
+/// One page of an index segment: sorted hashes of search keys, each paired with the position of the matching
+/// [`IndexEntry`] in the segment's manifest.
 pub(crate) type KeyPage = Vec<(u64, u32)>;
 
-/// The summary of an index run, as encoded in the name of its manifest. It lets a reader decide whether to fetch the
-/// manifest, which is a list of [`IndexEntry`].
+/// A summary of one segment of the archive's index. A segment indexes a range of consecutive batches.
+///
+/// The summary is encoded in the file name of the segment's manifest (a list of [`IndexEntry`]), so that a reader can
+/// decide whether to download the manifest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct IndexRun {
     pub(crate) first: u64,
     pub(crate) last: u64,
     pub(crate) size_after: u64,
-    /// A lower bound on the batches that the run's attestations cover.
+    /// A lower bound on the batch numbers covered by the attestations in this index segment.
     pub(crate) attested_from: u64,
-    /// The number of times that the run's entries have been merged.
+    /// The number of times that this index segment's entries have been merged, which is 0 for a new segment.
     level: u64,
     key_count: u64,
 }
 
-/// The average number of keys in a page, of 12 bytes each. Tests use small pages.
+/// The average number of search keys in an index page. Each key takes 12 bytes. Tests use small pages.
 const KEYS_PER_PAGE: u64 = if cfg!(test) { 16 } else { 32_768 };
 
 impl IndexRun {
@@ -132,7 +137,7 @@ impl IndexRun {
         self.key_count.div_ceil(KEYS_PER_PAGE)
     }
 
-    /// Returns the number of the page on which `hash` belongs, or `None` if the run has no keys.
+    /// Returns the number of the index page that would contain `hash`, or `None` if the segment has no keys.
     pub(crate) fn page_of(&self, hash: u64) -> Option<u64> {
         u64::try_from((u128::from(hash) * u128::from(self.page_count())) >> 64).ok().filter(|_| self.key_count > 0)
     }
@@ -147,7 +152,8 @@ pub(crate) fn frontiers_path(frontiers_id: u64) -> String {
 }
 
 impl Repository {
-    /// The current runs in ascending order, and those that a longer run has replaced.
+    /// Lists the index segments. Returns the current segments in batch order, and the obsolete segments that a merge
+    /// has replaced.
     pub(crate) async fn runs(&self) -> Result<(Vec<IndexRun>, Vec<IndexRun>), RepositoryFault> {
         let run = |[first, last, size_after, attested_from, level, keys]: [u64; 6]| IndexRun {
             first,

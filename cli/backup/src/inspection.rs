@@ -1,4 +1,5 @@
-//! Summarises what a repository holds, from listings alone. `seriatim verify backup` and `verify ledger` check the contents.
+//! Summarises a backup repository's contents from its object listings. The data itself is verified by
+//! `seriatim verify backup` and `verify ledger`.
 
 use proto::convert::batch_ranges;
 use proto::wire;
@@ -9,7 +10,7 @@ use crate::retention::saturating_millis;
 use crate::{LogRetention, Repository, RepositoryFault};
 
 impl Repository {
-    /// Reports which batches and which snapshot the repository has now.
+    /// Reports the batches in the repository's log, and the newest complete snapshot.
     pub async fn inspect(&self) -> Result<wire::RepositoryReport, RepositoryFault> {
         self.build_report(&self.list_log().await?).await
     }

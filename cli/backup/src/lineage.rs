@@ -13,7 +13,8 @@ use crate::{Repository, RepositoryFault, restorable_ranges};
 /// may forbid that.
 pub(crate) const IDENTITIES_DIRECTORY: &str = "cluster";
 
-/// The cluster identity and newest head in a repository, which a source node must match.
+/// The cluster identity and newest head recorded in a backup repository. A node must match both before its data is
+/// backed up.
 #[derive(Debug, Default)]
 pub(crate) struct Lineage {
     /// The recorded cluster identity. `None` if the repository is empty, or was written only by earlier releases.
@@ -22,7 +23,7 @@ pub(crate) struct Lineage {
 }
 
 impl Lineage {
-    /// Creates a lineage from a node's report and a head that the node supplied.
+    /// Creates a value from the cluster identity in a node's `report`, with `head` as the newest backed-up head.
     pub(crate) fn from_report(report: &NodeReport, head: Head) -> Self {
         Self { identity: Some(report.identity.clone()), newest_head: Some(head) }
     }
@@ -31,8 +32,9 @@ impl Lineage {
         Self { newest_head: self.newest_head.filter(|newest| newest.batch > head.batch).or(Some(head)), ..self }
     }
 
-    /// Checks that the node's ledger continues this lineage, and otherwise fails with [`RepositoryFault::Forked`]. A
-    /// ledger without an incarnation may gain one in an upgrade.
+    /// Checks that the node belongs to the repository's cluster and extends the backed-up history. Fails with
+    /// [`RepositoryFault::Forked`] otherwise. If the repository has no incarnation id recorded, any id is accepted,
+    /// because an upgrade may have assigned one.
     pub(crate) async fn verify_node(&self, node: &impl BackupNode, report: &NodeReport) -> Result<(), RepositoryFault> {
         let (address, reported) = (node.address(), &report.identity);
         let recorded = self.identity.clone().unwrap_or_default();

@@ -1,4 +1,5 @@
-//! The log of a repository: the ledger's batches in order, with the attestations about them.
+//! Reads and writes a backup repository's log, which stores the ledger's batches in order together with their
+//! attestations.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -20,25 +21,25 @@ use crate::store::with_retries;
 use crate::{Repository, RepositoryFault};
 
 pub(crate) const LOG_DIRECTORY: &str = "log";
-/// The target size of a log object. An object is closed after the batch with which it reaches this size.
+/// The target size of a log object, in bytes. Batches are added to an object until it reaches this size.
 const OBJECT_TARGET_BYTES: usize = 8 << 20;
-/// How long a node may take to send a batch that exists.
+/// The timeout for receiving an already applied batch from a node.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A stored object that holds consecutive batches. The object's name contains the first and last batch numbers.
 #[derive(Default, BorshSerialize, BorshDeserialize)]
 pub(crate) struct LogObject {
     pub(crate) batches: Vec<BatchRecord>,
-    /// Canonically encoded attestations, none of which covers a batch after this object. They save the provers of a
-    /// restored ledger from proving it again.
+    /// Canonically encoded attestations of this object's batches or of earlier batches. They are backed up so that
+    /// provers do not have to prove those batches again after a restore.
     pub(crate) attestations: Vec<Vec<u8>>,
-    /// The number of the last attestation in the log so far.
+    /// The sequence number of the newest attestation stored in this log object or an earlier one.
     pub(crate) last_attestation: u64,
 }
 
 impl LogObject {
-    /// Returns the attestations with their sequence numbers. The numbers are inferred, and are exact only if the ledger
-    /// had pruned no attestation in between.
+    /// Returns the object's attestations with their sequence numbers. The numbers are counted back from the last
+    /// attestation, so they are inexact if the ledger had pruned an attestation in that range.
     pub(crate) fn numbered_attestations(&self) -> impl Iterator<Item = Numbered> {
         let first = self.last_attestation.saturating_sub(u64::try_from(self.attestations.len()).unwrap_or(0)) + 1;
         (first..)
@@ -56,7 +57,7 @@ struct LogObjectBuilder<F> {
     records: BatchRecordStream,
     fetch_page: F,
     page: VecDeque<Numbered>,
-    /// The number of the last attestation that was taken.
+    /// The sequence number of the last attestation that this builder has consumed.
     last_attestation: u64,
 }
 
@@ -79,7 +80,7 @@ impl<F: AsyncFn(u64) -> Result<Vec<Numbered>, Problem>> LogObjectBuilder<F> {
                 break head;
             }
         };
-        // a backlog of attestations is spread over several objects
+        // Give the attestations their own size limit, so that a large backlog is spread over several log objects.
         bytes = 0;
         while bytes < OBJECT_TARGET_BYTES
             && self.last_attestation < attestation_max
@@ -92,7 +93,7 @@ impl<F: AsyncFn(u64) -> Result<Vec<Numbered>, Problem>> LogObjectBuilder<F> {
         Ok((LogObject { last_attestation: self.last_attestation, ..object }, head))
     }
 
-    /// Takes the next attestation, unless it covers a later batch.
+    /// Consumes and returns the next attestation, unless it covers a batch after `batch`.
     async fn attestation_up_to(&mut self, batch: u64) -> Result<Option<Numbered>, Problem> {
         if self.page.is_empty() {
             self.page = (self.fetch_page)(self.last_attestation + 1).await?.into();
@@ -105,7 +106,7 @@ impl<F: AsyncFn(u64) -> Result<Vec<Numbered>, Problem>> LogObjectBuilder<F> {
     }
 }
 
-/// The batches that these objects hold.
+/// Returns the set of batches in the given log objects. Each object is given as its first and last batch.
 pub(crate) fn batches_of(log: &[(u64, u64)]) -> BatchSet {
     log.iter().map(|(first, last)| *first..=*last).collect()
 }
@@ -115,8 +116,8 @@ pub(crate) fn batches_of(log: &[(u64, u64)]) -> BatchSet {
 pub(crate) struct LogEnd {
     pub(crate) head: Head,
     pub(crate) last_attestation: u64,
-    /// The last batch and last attestation of an object whose write failed. The object may have been stored and read
-    /// anyway, so the retry must write the same content.
+    /// The last batch number and last attestation number of a log object whose upload returned an error. The retry must
+    /// write the same content, because the object may have been stored and read despite the error.
     pub(crate) failed_write: Option<(u64, u64)>,
 }
 
@@ -124,8 +125,8 @@ pub(crate) fn log_object_path((first, last): (u64, u64)) -> String {
     format!("{LOG_DIRECTORY}/{first:020}-{last:020}")
 }
 
-/// Returns the contiguous log objects after `batch`, up to the first gap. Of two objects with the same first batch, the
-/// longer is used, because it replaces an object that was corrupt or whose write appeared to fail.
+/// Returns the contiguous log objects after `batch`, up to the first gap. If two objects start at the same batch, the
+/// longer object is used: it was written to replace a corrupt object or a seemingly failed upload.
 pub(crate) fn contiguous_objects_after(log: &[(u64, u64)], mut batch: u64) -> Vec<(u64, u64)> {
     let mut objects = Vec::new();
     for (first, last) in log.iter().copied() {
@@ -138,7 +139,8 @@ pub(crate) fn contiguous_objects_after(log: &[(u64, u64)], mut batch: u64) -> Ve
     objects
 }
 
-/// Streams a node's batch records after `last_stored`, and checks that the node's ledger contains that head.
+/// Streams the batches that follow the head `last_stored` from a node, after checking that the node's history contains
+/// that head.
 pub(crate) async fn records_after(
     node: &impl BackupNode,
     report: &NodeReport,
@@ -189,7 +191,7 @@ impl Repository {
         self.put(&log_object_path(range), canonical_bytes(object)).await
     }
 
-    /// The objects that begin within these batches, without listing the whole log.
+    /// Lists the log objects whose first batch is in `batches`, without listing the whole log.
     pub(crate) async fn list_log_within(
         &self,
         batches: RangeInclusive<u64>,
@@ -211,7 +213,7 @@ impl Repository {
         Ok(self.find_log_end(&[range]).await?.is_some_and(|end| end.head.log_time.unix_millis() <= time_ms))
     }
 
-    /// Returns the log position after the last of `objects` that is not corrupt.
+    /// Returns the point at which appending would resume after `objects`, ignoring corrupt objects at the end.
     pub(crate) async fn find_log_end(&self, objects: &[(u64, u64)]) -> Result<Option<LogEnd>, RepositoryFault> {
         for range in objects.iter().rev() {
             if let Some(object) = RepositoryFault::skip_if_corrupt(self.log_object(*range).await)? {
@@ -233,8 +235,8 @@ impl Repository {
         end: &mut LogEnd,
     ) -> Result<(), RepositoryFault> {
         let (newest, records) = (report.head.batch, records_after(node, report, &end.head).await?);
-        // Check the incarnation again. The stream stays connected to one process, but a different process may have had
-        // this address when `report` was fetched.
+        // Check the cluster's incarnation id again now that the stream is open, because another node may have taken
+        // over this address since `report` was fetched.
         report.require_incarnation(&node.report().await?.identity.incarnation)?;
         let fetch_page = async |from| node.attestations(from).await;
         let mut feed =
@@ -249,8 +251,8 @@ impl Repository {
         Ok(())
     }
 
-    /// Stores batches that fill a gap in the log. The gap's last object receives all remaining attestations for these
-    /// batches, because the later objects are already written.
+    /// Stores batches that fill a gap in the log. Any remaining attestations of these batches go into the last new log
+    /// object, because the objects after the gap are already written.
     pub(crate) async fn fill_gap(
         &self,
         batches: RangeInclusive<u64>,
@@ -276,8 +278,8 @@ impl Repository {
         Ok(())
     }
 
-    /// Deletes the log objects that end before `batch` and, if `time_ms` is given, at or before that log time. In the
-    /// latter case, the newest such object is retained to show that earlier batches have expired.
+    /// Deletes the log objects that end before `batch`, except objects that end after the optional log time `time_ms`.
+    /// The newest expired object is also retained, to show that the earlier batches have expired and were not lost.
     pub(crate) async fn expire_log(&self, batch: u64, time_ms: Option<u64>) -> Result<(), RepositoryFault> {
         let mut expired: Vec<_> = self.list_log().await?.into_iter().filter(|(_, last)| *last < batch).collect();
         if let Some(time_ms) = time_ms {

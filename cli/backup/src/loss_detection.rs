@@ -11,9 +11,10 @@ use crate::{Repository, RepositoryFault, store};
 /// loss.
 #[derive(Debug, Clone, Copy)]
 pub struct RepositoryRecord<'a> {
-    /// The directory of the inventory. By default, it is the parent of a local repository. Object storage has no default.
+    /// The directory in which the repository's existence is recorded. It defaults to the parent directory of a local
+    /// repository, and has no default for object storage.
     pub state_dir: Option<&'a Path>,
-    /// The value of `--accept-lost`.
+    /// The value of `--accept-lost`, with which the operator allows a lost repository to be created again.
     pub accept_lost: Option<&'a str>,
 }
 

@@ -1,4 +1,4 @@
-//! Finds the policy changes that a repository holds beyond a restore point.
+//! Searches a backup repository for the signing policy changes that were made after a restore point.
 
 use ledger::{Limits, Sequence};
 use node::backup::{BackupFault, LostChanges};
@@ -6,8 +6,8 @@ use tokio::runtime::Handle;
 
 use crate::{RecoveryTarget, Repository, RepositoryFault, recover};
 
-/// Returns the policy changes that a restore to `batch` would lose. `size` is the number of transactions at that batch.
-/// Blocks, so it must not run on the runtime's threads.
+/// Returns the signing policy changes that a restore to `batch` would lose. `size` is the ledger's transaction count at
+/// that batch. This function blocks, so call it outside the async runtime.
 ///
 /// # Errors
 /// If the storage fails. Corrupt objects only make the result incomplete.
@@ -35,7 +35,8 @@ pub fn lost_changes(
     let end_from =
         |batch| crate::log::contiguous_objects_after(&read_ranges, batch).last().map_or(batch, |(_, last)| *last);
     let mut reached = end_from(batch);
-    // Changes are never pruned, so a snapshot fills every earlier gap in the log.
+    // If the readable log ends before the newest snapshot, search that snapshot too. It contains all earlier policy
+    // changes, because they are never pruned.
     if let Some(snapshot) = runtime.block_on(repository.snapshots())?.pop().filter(|it| it.batch > reached) {
         newest = newest.max(snapshot.batch);
         let recovering = recover(repository.clone(), Some(RecoveryTarget::Batch(snapshot.batch)), Some(snapshot.batch));

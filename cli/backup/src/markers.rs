@@ -27,11 +27,11 @@ fn marker_path(directory: &str, (major, minor): (u64, u64)) -> String {
 }
 
 impl Repository {
-    /// Returns the log's retention setting, which makes the repository an archive. Without this setting, the log
-    /// expires with the snapshots.
+    /// Returns the stored retention setting of the log (`--keep-log`). A repository with this setting serves as the
+    /// ledger's archive. Without it, the log expires with the snapshots.
     ///
     /// # Errors
-    /// If the storage fails, or the marker is corrupt.
+    /// If the storage fails, or the stored setting is corrupt.
     pub async fn log_retention(&self) -> Result<Option<LogRetention>, RepositoryFault> {
         let period = |retention_ms| {
             if retention_ms == 0 {
@@ -46,7 +46,7 @@ impl Repository {
     /// Records the log's retention, so that a later run without `--keep-log` does not delete the archive.
     ///
     /// # Errors
-    /// If the storage fails, or a marker is corrupt.
+    /// If the storage fails, or a previously stored setting is corrupt.
     pub async fn set_log_retention(&self, retention: LogRetention) -> Result<(), RepositoryFault> {
         let retention_ms = if let LogRetention::Period(period) = retention { saturating_millis(period) } else { 0 };
         match self.markers(RETENTION_DIRECTORY).await?.pop() {
@@ -60,10 +60,10 @@ impl Repository {
         }
     }
 
-    /// The restores in the archived history, oldest first.
+    /// Lists the restores of the ledger that the archive has recorded, oldest first.
     ///
     /// # Errors
-    /// If the storage fails, or a marker is corrupt.
+    /// If the storage fails, or the record of a restore is corrupt.
     pub async fn restores(&self) -> Result<Vec<ArchivedRestore>, RepositoryFault> {
         let markers = self.markers(RESTORES_DIRECTORY).await?.into_iter();
         Ok(markers
@@ -77,7 +77,7 @@ impl Repository {
 
     pub(crate) async fn signed_head(&self) -> Result<Option<SignedHead>, RepositoryFault> {
         let mut missing = None;
-        // the writer may replace the head between the two requests
+        // Retry if the signed head is missing, because the writer may replace it between the listing and the read.
         while let Some(newest) = self.list_numbered(HEADS_DIRECTORY).await?.pop() {
             match self.get_decoded(&marker_path(HEADS_DIRECTORY, newest)).await {
                 Err(RepositoryFault::ObjectCorrupt(_)) if missing.replace(newest) != Some(newest) => {}
@@ -87,7 +87,8 @@ impl Repository {
         Ok(None)
     }
 
-    /// Stores a head, and removes the one that it replaces. The last head of each epoch stays, because keys change with epochs.
+    /// Stores a signed head, and deletes the `previous` head if it is of the same epoch. The last head of each epoch is
+    /// retained, because the signing keys can change between epochs.
     pub(crate) async fn add_signed_head(
         &self,
         signed: &SignedHead,
@@ -106,8 +107,8 @@ impl Repository {
         self.put(&marker_path(directory, numbers), Vec::new()).await
     }
 
-    /// Lists the markers in a directory. Each marker is also read, because only its stored checksum or authentication
-    /// tag verifies its name.
+    /// Lists the markers (empty objects whose names encode two numbers) in `directory`. Each marker is also read, so
+    /// that its checksum or authentication tag verifies its name.
     async fn markers(&self, directory: &str) -> Result<Vec<(u64, u64)>, RepositoryFault> {
         let markers = self.list_numbered(directory).await?;
         for marker in &markers {

@@ -12,13 +12,15 @@ pub struct BackupMetrics {
     pub snapshot_time: Duration,
     /// The planned time between two snapshots.
     pub snapshot_interval: Duration,
-    /// Everything that was acknowledged before this time can be restored.
+    /// The start time of the last successful log backup. Every transaction acknowledged before this time can be
+    /// restored.
     pub log_time: Duration,
-    /// The planned time between two copies of the log.
+    /// The planned time between two log backups.
     pub log_interval: Duration,
     /// The last batch that can be restored.
     pub last_batch: u64,
-    /// The incarnation of the cluster that produced `last_batch`. `None` before the first backup or protocol 6.
+    /// The incarnation id of the cluster that produced `last_batch`. `None` before the first backup, or if the
+    /// cluster's protocol version is below 6.
     pub incarnation: Option<[u8; 16]>,
     /// The total number of failed snapshot and log backup attempts.
     pub failures: u64,
@@ -26,7 +28,7 @@ pub struct BackupMetrics {
     pub snapshot_storage_failed: bool,
     /// Whether a log backup has failed with a storage error since the last complete log backup.
     pub log_storage_failed: bool,
-    /// The batches that the log should have, and that could not be copied from any source.
+    /// The number of batches that are missing from the archived log and could not be copied from any source.
     pub missing_batches: u64,
 }
 

@@ -1,5 +1,5 @@
-//! Tests the real backup writer and readers, on simulated time, against a naive model of the points in time that must
-//! be restorable.
+//! A simulation test of backup and restore. It runs the real code on simulated time, and compares the result with a
+//! simple model of which points in time must be restorable.
 //!
 //! The storage fails, hangs and loses responses. Writers are killed, disconnected and duplicated. Clocks jump. Restores
 //! run concurrently with retention, with and without write access. The ledger is upgraded and pruned, and another
@@ -42,10 +42,11 @@ const START_MS: u64 = 20_000 * DAY_MS;
 const JUMP_MS: u64 = 400 * DAY_MS;
 const EVENTS_PER_RUN: u64 = 70;
 
-/// The clocks that jump during a run. The storage shares the writer's clock, as a local directory does.
+/// Selects which clocks jump during a simulation run. The simulated storage uses the backup process's clock, as a local
+/// directory does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ClockJumps {
-    /// The writer's clock jumps repeatedly, in both directions.
+    /// The backup process's clock jumps repeatedly, both forward and backward.
     Local,
     /// The ledger's clock jumps forward repeatedly.
     Ledger,
@@ -58,7 +59,8 @@ struct BackupSimulation {
     rng_state: u64,
     started: Instant,
     jumps: ClockJumps,
-    /// The clock's reading at the start of the simulation, shifted by all jumps so far.
+    /// The writer's clock reading at the start of the simulation, in Unix milliseconds. A clock jump is simulated by
+    /// changing this value.
     local_start_ms: u64,
     ledger_start_ms: u64,
     storage: ModelStorage,
@@ -66,7 +68,8 @@ struct BackupSimulation {
     /// The index of the cluster that responds at each endpoint.
     endpoints: [Option<usize>; 2],
     restores_at_next_snapshot: bool,
-    /// The naive model: every head that has ever been backed up, by batch number.
+    /// Every head that has ever been backed up, keyed by batch number. The test checks the repository against this
+    /// reference model.
     restore_points: BTreeMap<u64, Head>,
     violations: Vec<String>,
     counts: BTreeMap<&'static str, u64>,
@@ -89,7 +92,7 @@ impl Clock for SharedSimulation {
 }
 
 impl BackupSimulation {
-    /// A number below `bound`, by SplitMix64.
+    /// Returns a pseudo-random number below `bound`, generated with SplitMix64.
     fn random_below(&mut self, bound: u64) -> u64 {
         self.rng_state = self.rng_state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.rng_state ^ (self.rng_state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -116,7 +119,8 @@ impl BackupSimulation {
         }
     }
 
-    /// Returns the heads that must be restorable: those within the last `RETENTION` of true time, and the newest.
+    /// Returns the heads that must be restorable: the newest head, and every head within the retention period, measured
+    /// without clock jumps.
     fn required_restore_points(&self) -> Vec<Head> {
         let is_recent =
             |head: &Head| Duration::from_millis(self.elapsed_ms() - clusters::true_time_ms(head)) < RETENTION;
@@ -146,7 +150,7 @@ impl BackupSimulation {
     }
 }
 
-/// One process of `seriatim backups run`.
+/// Simulates one process of `seriatim backups run`.
 async fn run_writer(shared: SharedSimulation, runs_once: bool) {
     let process = storage::start_process(&shared, AccessRights::Writer);
     let started = Instant::now();
@@ -202,7 +206,8 @@ async fn restore(repository: Repository, target: Head, duration: Duration) -> Re
     if head == target { Ok(()) } else { Err(format!("it leads to another head, of batch {}", head.batch)) }
 }
 
-/// Slowly restores the oldest head that must be restorable, which retention will delete next.
+/// Runs a slow restore to the oldest head within the retention period, so that the restore races with the deletion of
+/// expired data.
 async fn slow_restore(shared: SharedSimulation, rights: AccessRights, duration: Duration) {
     let Some(target) = shared.get().required_restore_points().first().copied() else { return };
     let (process, started) = (storage::start_process(&shared, rights), Instant::now());
@@ -215,8 +220,8 @@ async fn slow_restore(shared: SharedSimulation, rights: AccessRights, duration: 
     }
 }
 
-/// Checks that every head that must be restorable is listed. Also restores the oldest, the newest and a random head,
-/// without advancing simulated time.
+/// Checks that the repository lists every head within the retention period as restorable. Also restores the oldest, the
+/// newest and a random head, without advancing simulated time.
 async fn check_restore_points(shared: &SharedSimulation) {
     let required_restore_points = shared.get().required_restore_points();
     let (Some(oldest), Some(newest)) = (required_restore_points.first(), required_restore_points.last()) else {
@@ -282,7 +287,8 @@ async fn check_recovery(shared: &SharedSimulation) {
     let sizes = [("snapshots", 7), ("expired", 4), ("chunks", 24), ("log", 70), ("readers", 0), ("writers", 2)];
     for (directory, count_max) in sizes {
         let object_count = simulation.storage.object_names(directory).len();
-        // Batches with a future log time are retained until the local clock catches up.
+        // Allow extra objects while the ledger's clock is ahead, because batches with a future log time are retained
+        // until the local clock catches up.
         let holds = object_count <= count_max || simulation.local_start_ms < simulation.ledger_start_ms;
         simulation.require(holds, || format!("{object_count} objects stay in {directory}"));
     }

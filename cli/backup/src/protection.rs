@@ -6,9 +6,10 @@ use seams::{Entropy, OsEntropy};
 /// How the objects of a repository are stored.
 #[derive(Clone)]
 pub(crate) enum ObjectProtection {
-    /// The content followed by a BLAKE3 hash, which detects corruption but not forgery.
+    /// Each object is stored as plaintext followed by a BLAKE3 hash, which detects corruption but not forgery.
     Checksum,
-    /// The content under AES-256-GCM, then the random salt from which the object's own key is derived.
+    /// Each object is encrypted with AES-256-GCM and followed by a random salt. The object's key is derived from that
+    /// salt and this secret.
     Encryption([u8; 32]),
 }
 
@@ -26,7 +27,7 @@ fn checksum(name: &str, content: &[u8]) -> [u8; 32] {
 }
 
 impl ObjectProtection {
-    /// The number of bytes that the protection adds to each object.
+    /// The number of bytes that the checksum or encryption adds to each object.
     pub(crate) const fn overhead_bytes(&self) -> u64 {
         match self {
             Self::Checksum => 32,

@@ -20,7 +20,8 @@ use crate::{Repository, RepositoryFault};
 
 pub(crate) const PINS_DIRECTORY: &str = "readers";
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
-/// A pin expires this long after its last renewal: longer than a reader retries, and enough to start a failed restore again.
+/// How long a reader's deletion lock on a snapshot (its pin) stays valid without renewal. This exceeds a reader's retry
+/// timeout, and leaves time to restart a failed restore.
 pub(crate) const PIN_EXPIRY: Duration = Duration::from_secs(3600);
 
 /// Protects a snapshot and the log after it from deletion. A pin that is dropped without being released expires later.
@@ -29,7 +30,8 @@ pub(crate) const PIN_EXPIRY: Duration = Duration::from_secs(3600);
 pub struct SnapshotPin(Option<(Repository, String, RenewalTask)>);
 
 impl SnapshotPin {
-    /// Pins `snapshot` and renews the pin in the background. Only logs a warning if the repository cannot be written.
+    /// Protects `snapshot` from deletion by storing a pin, which is renewed in the background. If the repository is not
+    /// writable, logs a warning and continues without a pin.
     pub(crate) async fn acquire(repository: &Repository, snapshot: &SnapshotName) -> Self {
         let repository = Repository { retry_timeout: CONTACT_TIMEOUT, ..repository.clone() };
         let name = format!("{}-{}", snapshot.path_in(PINS_DIRECTORY), next_u64(&OsEntropy));
@@ -56,7 +58,7 @@ impl SnapshotPin {
         Self(Some((repository, name, renewal)))
     }
 
-    /// Removes the pin. If the removal fails, the pin expires later.
+    /// Removes the pin, so that the snapshot can be deleted again. If the removal fails, the pin expires later.
     pub async fn release(self) {
         if let Some((repository, name, renewal)) = self.0 {
             drop(renewal);
@@ -66,18 +68,21 @@ impl SnapshotPin {
 }
 
 impl Repository {
-    /// Returns the pinned snapshots. Expired pins are deleted but still count in this call, so that their readers can
-    /// renew them if the storage's clock has jumped.
+    /// Returns the snapshots that readers have protected from deletion (pinned), and deletes expired pins. A pin
+    /// deleted by this call still counts in the result, which gives its reader time to renew it after a jump of the
+    /// storage's clock.
     pub(crate) async fn pinned_snapshots(&self) -> Result<BTreeSet<SnapshotName>, RepositoryFault> {
         let (pins, mut pinned, mut expired) = (self.list(PINS_DIRECTORY).await?, BTreeSet::new(), Vec::new());
         if pins.is_empty() || !Guard::SnapshotPins.is_enabled() {
             return Ok(pinned);
         }
-        // Without a writer claim, for example on full storage, the storage's time is unknown and no pin expires.
+        // Read the storage's clock from the modification time of the writer's lease. If there is no lease, for example
+        // because the storage is full, the time is unknown and no snapshot pin expires.
         let now_ms = if self.claim.is_some() { Some(self.storage_time_ms().await?) } else { None };
         for pin in pins {
             let Some([batch, taken_ms, _reader]) = parse_name_numbers(&pin) else { continue };
-            // Use the absolute difference, because a future timestamp comes from a clock that has since been corrected.
+            // Also expire a snapshot pin whose timestamp is far in the future, because it was written before the
+            // storage's clock was corrected.
             if now_ms.is_some_and(|now_ms| {
                 Duration::from_millis(now_ms.abs_diff(pin.last_modified.timestamp_millis())) > PIN_EXPIRY
             }) {

@@ -19,9 +19,9 @@ use crate::{Repository, RepositoryFault};
 /// The point in time to which a ledger is restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RecoveryTarget {
-    /// The end of this batch.
+    /// Restore up to and including this batch.
     Batch(u64),
-    /// This log time, in milliseconds of Unix time.
+    /// Restore up to this log time, in milliseconds of Unix time.
     Time(u64),
 }
 
@@ -57,7 +57,7 @@ impl RecoveryTarget {
     }
 }
 
-/// Returns the first and last head of each range within which every point in time can be restored.
+/// Returns the ranges of history that support point-in-time recovery, each as its first and last head.
 pub async fn restorable_ranges(repository: &Repository) -> Result<Vec<(Head, Head)>, RepositoryFault> {
     let (log, mut ranges) = (repository.list_log().await?, Vec::<(Head, Head)>::new());
     for snapshot in repository.snapshots().await? {
@@ -71,9 +71,11 @@ pub async fn restorable_ranges(repository: &Repository) -> Result<Vec<(Head, Hea
     Ok(ranges)
 }
 
-/// Assembles the backup that ends at `target`, or at the newest batch. It starts from the newest snapshot before the
-/// target, or from the snapshot of batch `from`. Read the backup off the runtime's threads, while holding the returned
-/// pin.
+/// Assembles a backup that ends at `target`, or by default at the newest batch. The backup starts from the snapshot of
+/// batch `from`, or by default from the newest snapshot before the target.
+///
+/// Reading the backup blocks, so do it outside the async runtime. Hold the returned pin until then, so that the
+/// snapshot is not deleted.
 ///
 /// # Errors
 /// If the storage fails, or the repository does not cover the target.
@@ -113,7 +115,8 @@ pub(crate) async fn plan_recovery(
             Some(RecoveryTarget::Time(millis)) => {
                 let end = repository.find_log_end(&objects).await?.map_or(*manifest.head(), |end| end.head);
                 let was_idle = snapshots.iter().any(|later| later.batch == end.batch && later.taken_ms >= millis);
-                // If the last object is corrupt, the roll-forward reports that error instead.
+                // Refuse a target time after the end of the log only if the last log object is intact. If that object
+                // is corrupt, the restore proceeds, so that replaying the log reports the corruption.
                 end.batch == reached && end.log_time.unix_millis() < millis && !was_idle
             }
         };
@@ -124,8 +127,8 @@ pub(crate) async fn plan_recovery(
         }
         let pin = SnapshotPin::acquire(&repository, snapshot).await;
         let recovery = RecoveryPlan { repository, snapshot: *snapshot, manifest, objects };
-        // Check again after pinning. Retention removes a manifest before it looks for pins, so either retention sees
-        // this pin or this check sees the removal.
+        // Check that the snapshot still exists now that it is pinned. The writer deletes a manifest before it looks for
+        // pins, so either the writer sees this pin or this check sees the deletion.
         recovery.require_snapshot_retained().await?;
         return Ok((recovery, pin));
     }
@@ -134,7 +137,7 @@ pub(crate) async fn plan_recovery(
     ))
 }
 
-/// A snapshot, and the objects of the log that continue it.
+/// The inputs of a restore: a snapshot, and the log objects to replay on top of it.
 #[derive(Debug)]
 pub(crate) struct RecoveryPlan {
     repository: Repository,
@@ -210,8 +213,8 @@ impl BackupSource for RecoverySource {
             let redo_attestations = || object.attestations.iter().try_for_each(|it| state.redo_attestation(it.clone()));
             for record in records {
                 if record.change.is_some() {
-                    // Replay the attestations first, because the change may remove a prover, whose verdicts would then
-                    // be refused.
+                    // Replay the attestations before a configuration change, because the change may remove a prover,
+                    // whose attestations would then be refused.
                     redo_attestations()?;
                 }
                 state.redo(record)?;

@@ -1,4 +1,4 @@
-//! The background task that renews a writer's claim or a reader's pin.
+//! The background task that renews a writer's lease on the repository or a reader's pin on a snapshot.
 
 use tokio::task::JoinHandle;
 

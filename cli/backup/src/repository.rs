@@ -17,10 +17,12 @@ use crate::{RepositoryFault, StorageSettings, store};
 
 pub(crate) const DESCRIPTION_FILE: &str = "repository.json";
 const FORMAT: &str = "seriatim-repository 1";
-/// The maximum number of objects to delete before checking again that this process is still the writer.
+/// The maximum number of objects to delete before checking again that this process still holds the repository's writer
+/// lease.
 const DELETIONS_PER_CHECK_MAX: usize = 256;
 
-/// A writer claim's sequence number, and a random number that breaks ties between writers that start together.
+/// Identifies a writer's lease on the repository: a sequence number, and a random number that breaks ties between
+/// writers that start at the same time.
 pub(crate) type ClaimName = (u64, u64);
 
 /// The content of `repository.json`, the only object that is neither checksummed nor encrypted.
@@ -28,20 +30,22 @@ pub(crate) type ClaimName = (u64, u64);
 struct RepositoryDescription {
     format: String,
     encrypted: bool,
-    /// An empty protected object in hexadecimal, used to distinguish a wrong key from corruption.
+    /// A hexadecimal test value: empty content, encrypted or checksummed like every other object. Verifying this value
+    /// distinguishes a wrong key from corrupt data.
     key_check: String,
 }
 
-/// The backups of one ledger.
+/// A handle to the directory or object storage location that holds the backups of one ledger.
 #[derive(Debug, Clone)]
 pub struct Repository {
     pub(crate) objects: Arc<dyn ObjectStorage>,
     pub(crate) protection: ObjectProtection,
     /// The directory of a local repository, or `None` for object storage.
     pub(crate) directory: Option<PathBuf>,
-    /// How long a request is retried.
+    /// How long a failing storage request is retried.
     pub(crate) retry_timeout: Duration,
-    /// The claim that is verified before every write or deletion. Only the writer's handle has a claim.
+    /// The id of the writer's exclusive lease, which is checked before every write or deletion. `None` in a reader's
+    /// handle.
     pub(crate) claim: Option<ClaimName>,
 }
 
@@ -66,7 +70,8 @@ impl Repository {
         Self { objects, protection, directory: None, retry_timeout: READER_RETRY_TIMEOUT, claim: None }
     }
 
-    /// Limits how long each request is retried, for a reader that has other sources.
+    /// Sets how long a failing storage request is retried. A short timeout suits a reader that can fall back to another
+    /// data source.
     #[must_use]
     pub fn with_retry_timeout(self, retry_timeout: Duration) -> Self {
         Self { retry_timeout, ..self }
@@ -91,7 +96,7 @@ impl Repository {
         Self::open_with(location, key_file, &StorageSettings::from_environment()).await
     }
 
-    /// Opens an existing repository.
+    /// Opens an existing repository with the given storage settings.
     ///
     /// # Errors
     /// Fails in the same cases as [`Self::open`].
@@ -144,7 +149,8 @@ impl Repository {
             created.map_err(|fault| RepositoryFault::Location(format!("{location}: {fault}")))?;
         }
         let store = store::open_store(location, &StorageSettings::from_environment())?;
-        // Expiry deletes objects that it does not recognise, so the location must hold nothing but the repository.
+        // Refuse a location that contains unrelated files, because the clean-up of expired backups deletes objects that
+        // it does not recognise.
         let listing =
             with_retries(CONTACT_TIMEOUT, || async { Ok(store.list_with_delimiter(None).await?) }.boxed()).await?;
         let mut names = listing.objects.iter().map(|object| &object.location).chain(&listing.common_prefixes);
@@ -153,7 +159,8 @@ impl Repository {
         }
         write_description(&store, &protection).await?;
         tracing::warn!(location, "no repository found: created a new one");
-        // Another process may have created the repository at the same time, with a different key.
+        // Open the repository to verify the key, because another process may have created it at the same time with a
+        // different key.
         Self::open(location, key_file).await
     }
 
@@ -165,8 +172,8 @@ impl Repository {
         Ok(Self::new(Arc::new(store), ObjectProtection::Checksum))
     }
 
-    /// Whether `key_file`, which is `None` for no encryption, matches the `key_check` from a repository's
-    /// [report](Self::inspect).
+    /// Returns whether `key_file` holds a repository's encryption key, by testing it against the `key_check` value from
+    /// the repository's [report](Self::inspect). Pass `None` for an unencrypted repository.
     ///
     /// # Errors
     /// If the key file cannot be read.
@@ -178,7 +185,8 @@ impl Repository {
         with_retries(self.retry_timeout, || self.objects.fetch(name)).await
     }
 
-    /// Fails if the repository is gone, for example because its disk is no longer mounted, or has another writer now.
+    /// Fails if the repository has disappeared, for example because its disk was unmounted, or if another process has
+    /// taken over as its writer.
     pub(crate) async fn require_present(&self) -> Result<(), RepositoryFault> {
         if self.fetch(DESCRIPTION_FILE).await?.is_none() {
             return Err(RepositoryFault::StoreFailed(format!("{DESCRIPTION_FILE} has disappeared")));

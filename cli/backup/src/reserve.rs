@@ -1,13 +1,14 @@
-//! An object that only occupies space, and is deleted when the storage is full.
+//! Reserves storage space with a placeholder object, which is deleted when the storage is full to make room for a new
+//! snapshot.
 //!
-//! The newest snapshot is deleted only after its successor is complete. Expired snapshots share most of their files with it, so
-//! deleting them can free too little for that successor, or even for the writer's claim.
+//! Deleting expired snapshots may free too little space for a new snapshot, or even for the writer's lease. They share
+//! most of their files with the newest snapshot, which cannot be deleted until its successor is complete.
 
 use crate::{Repository, RepositoryFault};
 
 pub(crate) const RESERVE_DIRECTORY: &str = "reserve";
-/// The maximum size of the reserve object. It equals the size of the largest other object, so the same request timeouts
-/// suffice.
+/// The maximum size of the placeholder object that reserves storage space. It matches the largest regular object, so
+/// the same request timeouts suffice.
 const RESERVE_BYTES_MAX: u64 = 8 << 20;
 
 impl Repository {

@@ -1,4 +1,5 @@
-//! Makes the object store's HTTP client use the process's shared name lookups, so that a silent name server does not stop backups.
+//! Makes the object store's HTTP client use the process-wide DNS resolver, so that an unresponsive name server does not
+//! stop backups.
 
 use std::sync::Arc;
 
@@ -6,7 +7,8 @@ use object_store::client::{DnsFuture, DnsResolver, HttpClient, HttpConnector, Re
 use object_store::{Certificate, ClientConfigKey, ClientOptions};
 use seams::{OsEntropy, next_u64};
 
-/// Adds the resolver and private certificate authorities to the options of every client, including those that fetch credentials.
+/// Creates the object store's HTTP clients, including those that fetch credentials, with the shared DNS resolver and
+/// any private CA certificates.
 #[derive(Debug)]
 pub(crate) struct Connector {
     pub(crate) authorities: Vec<Certificate>,

@@ -23,7 +23,8 @@ use crate::{BackupPlan, LogRetention, Repository, RepositoryFault};
 pub(crate) const EXPIRED_DIRECTORY: &str = "expired";
 /// The maximum grace period of an expired snapshot, chosen to be longer than a restore takes.
 const GRACE_PERIOD_MAX: Duration = Duration::from_secs(24 * 3600);
-/// The minimum `--keep` that gets a grace period. Shorter values are meant for experiments.
+/// The shortest retention period (`--keep`) for which expired snapshots get a grace period before deletion. Shorter
+/// periods are meant for experiments.
 const RETENTION_WITH_GRACE_MIN: Duration = Duration::from_secs(60);
 /// The maximum plausible difference between the local clock and the ledger's clock.
 const CLOCK_SKEW_MAX_MS: u64 = 3_600_000;
@@ -61,21 +62,25 @@ pub(crate) enum StorageSpace {
     Full,
 }
 
-/// Computes ages conservatively, by excluding one unusually long pause between snapshots that may be a clock jump.
+/// Computes the age of backup data for retention. If the longest gap between snapshots is unusually long, it is
+/// excluded from the age, because it may be a clock jump.
 #[derive(Debug)]
 struct Timeline {
     now_ms: u64,
-    /// The end time of the longest pause between snapshots. `pause_ms` is the length of that pause if it is excluded
-    /// from ages, and 0 otherwise.
+    /// The end of the longest pause between snapshots, in milliseconds of Unix time.
     pause_end_ms: u64,
     pause_ms: u64,
 }
 
 impl Timeline {
-    /// Excludes the longest pause if it exceeds both twice `interval` and the second longest pause. The second
-    /// condition allows for backups that cron runs on a different schedule.
+    /// Creates an age calculator from the snapshot times.
+    ///
+    /// The longest gap between snapshots is treated as a clock jump if it is longer than twice `interval` and longer
+    /// than every other gap. Comparing with the other gaps allows for backups that cron runs less often than
+    /// `interval`.
     fn new(now_ms: u64, mut snapshots_ms: Vec<u64>, interval: Duration) -> Self {
-        // the clocks may have jumped during the newest snapshot
+        // Include the pause from the newest snapshot until now, because the clocks may have jumped while that snapshot
+        // was taken.
         snapshots_ms.push(now_ms);
         snapshots_ms.sort_unstable();
         let mut pauses: Vec<_> = snapshots_ms.windows(2).map(|pair| (pair[1] - pair[0], pair[1])).collect();
@@ -87,15 +92,16 @@ impl Timeline {
         Self { now_ms, pause_end_ms, pause_ms: if longest_ms > usual_ms { longest_ms } else { 0 } }
     }
 
-    /// The latest time that is at least `age` ago.
+    /// Returns the cut-off time, in Unix milliseconds, before which data is at least `age` old. A suspected clock jump
+    /// does not count towards the age.
     fn cutoff_ms(&self, age: Duration) -> u64 {
         let time_ms = self.now_ms.saturating_sub(saturating_millis(age));
         if time_ms < self.pause_end_ms { time_ms.saturating_sub(self.pause_ms) } else { time_ms }
     }
 }
 
-/// Returns when a snapshot was taken: the later of the time in its name and the time of its last batch. A time in the
-/// name that is in the future is ignored.
+/// Returns when a snapshot was taken, in Unix milliseconds. This is its recorded start time or the log time of its last
+/// batch, whichever is later. A start time in the future is ignored.
 fn snapshot_time_ms(snapshot: &SnapshotName, manifest: Option<&BackupManifest>, clocks: ClockReadings) -> u64 {
     let is_plausible = snapshot.taken_ms <= clocks.local_ms.max(clocks.ledger_ms).saturating_add(CLOCK_SKEW_MAX_MS);
     let last_batch_ms = manifest.map_or(0, |manifest| manifest.head().log_time.unix_millis());
@@ -128,11 +134,13 @@ impl Repository {
         let times =
             snapshots.iter().filter(|_| space == StorageSpace::Available).map(|(_, time_ms, _)| *time_ms).collect();
         let timeline = Timeline::new(clocks.earlier_ms(), times, plan.snapshot_interval);
-        // Restoring the oldest retained point in time needs the last intact snapshot before that time.
+        // Retain the last intact snapshot before the retention period, because a restore to the start of that period
+        // needs it.
         let old_count =
             snapshots.iter().take_while(|(_, time_ms, _)| *time_ms <= timeline.cutoff_ms(retention)).count();
         let unneeded = snapshots[..old_count].iter().rposition(|(.., manifest)| manifest.is_some()).unwrap_or_default();
-        // A snapshot may hold the only copy of batches that are missing from the archive.
+        // Retain snapshots that backfill has not searched yet, because they may hold the only copy of batches that are
+        // missing from the archive.
         let unsearched = match (plan.log_retention, space) {
             (Some(_), StorageSpace::Available) => {
                 self.unsearched_snapshots(
@@ -182,8 +190,8 @@ impl Repository {
         Ok(expiring.len())
     }
 
-    /// Deletes the chunks that no manifest needs, and returns the batch before which no restore needs the log. No
-    /// snapshot can be in progress, because the same task writes snapshots.
+    /// Deletes the file chunks that no snapshot refers to. Returns the batch of the oldest readable snapshot, before
+    /// which the log is not needed. This cannot race with a snapshot upload, because both run in the same task.
     async fn delete_unused_chunks(&self) -> Result<Option<u64>, RepositoryFault> {
         let readable = self.readable_snapshots().await?;
         if !self.pinned_snapshots().await?.is_subset(&readable) {

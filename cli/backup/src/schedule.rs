@@ -30,9 +30,11 @@ const CATCH_UP_TIMEOUT: Duration = WRITER_RETRY_TIMEOUT;
 const CONTACT_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The initial and the maximum backoff after a failed snapshot.
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(300));
-/// How many attestations a new log overlaps with its snapshot. A snapshot does not record which attestations it
-/// contains, so the log starts this far before the attestations of the snapshot's last batch. A restore skips
-/// duplicates. If provers lagged by more, they attest the remaining batches again.
+/// The number of older attestations that are copied again when a log backup starts from a snapshot, because it is
+/// unknown which attestations the snapshot contains.
+///
+/// A restore skips duplicates. If the provers lagged by more than this number, they attest the uncovered batches again
+/// after the restore.
 const ATTESTATION_OVERLAP: u64 = 1_000;
 
 /// How often backups are taken, and how far back a restore can go.
@@ -44,8 +46,8 @@ pub struct BackupPlan {
     pub log_interval: Duration,
     /// How far back a restore can go. If `None`, nothing is deleted.
     pub retention: Option<Duration>,
-    /// A separate retention for the log, which makes the repository the ledger's archive. If `None`, the log expires
-    /// with the snapshots.
+    /// How long the log of batches is retained (`--keep-log`). Setting this makes the repository the ledger's archive.
+    /// If `None`, the log expires with the snapshots.
     pub log_retention: Option<LogRetention>,
 }
 
@@ -56,22 +58,24 @@ pub struct SnapshotSummary {
     pub batch: u64,
     /// The total size of the snapshot's files.
     pub bytes: u64,
-    /// The size of the files that the repository did not have.
+    /// The total size of the files that had to be uploaded, because the repository did not contain them yet.
     pub new_bytes: u64,
     /// The number of older snapshots that expired.
     pub expired_snapshots: usize,
 }
 
-/// Backs one ledger up into one repository.
+/// A job that backs up one ledger to one repository.
 #[derive(Debug)]
 pub struct BackupJob<N> {
     repository: Repository,
     nodes: Vec<N>,
     clock: Arc<dyn Clock>,
     plan: BackupPlan,
-    /// The cached lineage of the repository, or `None` if it must be read again, as after a write with an unknown
-    /// result. The lock is held from checking a node until its log or manifest is stored, so that the log and the
-    /// snapshots never come from conflicting clusters.
+    /// The repository's cluster identity and newest head, cached. `None` if they must be read again, for example after
+    /// a write with an unknown result.
+    ///
+    /// The lock is held from verifying a node until its data is stored, so that the log and the snapshots never come
+    /// from conflicting clusters.
     lineage: Mutex<Option<Lineage>>,
     has_found_ledger: AtomicBool,
     metrics: watch::Sender<BackupMetrics>,
@@ -81,8 +85,8 @@ pub struct BackupJob<N> {
     contents: watch::Sender<wire::RepositoryReport>,
     previous: Option<PreviousRepository>,
     has_read_previous: AtomicBool,
-    /// Whether the reserved space was released because the storage was full. It is not reserved again, because that
-    /// would refill the storage.
+    /// Whether the placeholder object that reserves storage space was deleted because the storage was full. The
+    /// placeholder is not recreated, because that would fill the storage again.
     has_released_reserve: AtomicBool,
 }
 
@@ -123,20 +127,20 @@ impl<N: BackupNode> BackupJob<N> {
         Self { previous, ..self }
     }
 
-    /// Makes the job write under `claim`, which was acquired after the job was created.
+    /// Makes the job write to the repository under a writer lease that was acquired after the job was created.
     #[must_use]
     pub fn with_claim(self, claim: &crate::WriterClaim) -> Self {
         Self { repository: claim.repository(), ..self }
     }
 
-    /// Subscribes to reports of the repository's contents. The key check is empty until the repository has been
-    /// inspected.
+    /// Subscribes to reports of the repository's contents. A report's `key_check` field is empty until the job has
+    /// first listed the repository.
     pub fn contents(&self) -> watch::Receiver<wire::RepositoryReport> {
         self.contents.subscribe()
     }
 
-    /// Frees space on full storage by deleting expired data and the reserve object. This stores nothing, so it needs no
-    /// writer claim.
+    /// Frees space on full storage by deleting expired data and releasing the reserved space. This stores nothing, so
+    /// it works without a writer lease.
     ///
     /// # Errors
     /// If the storage fails, or no node of the ledger can confirm the time.
@@ -154,7 +158,7 @@ impl<N: BackupNode> BackupJob<N> {
         Ok(())
     }
 
-    /// The job's metrics, which change while it runs.
+    /// Subscribes to the job's metrics.
     pub fn metrics(&self) -> watch::Receiver<BackupMetrics> {
         self.metrics.subscribe()
     }
@@ -168,7 +172,8 @@ impl<N: BackupNode> BackupJob<N> {
         let mut cursor = LogCursor::default();
         retry_while_catching_up(async || self.copy_log(&mut cursor).await).await?;
         match Box::pin(self.run_maintenance(&mut None)).await {
-            // Without an archive or a previous repository, only a backup was requested, and the backup is complete.
+            // Treat a failure of backfilling or indexing as a warning. The backup itself is complete, and the user
+            // requested neither an archive nor a copy of a previous repository.
             Err(fault) if self.plan.log_retention.is_none() && self.previous.is_none() => {
                 tracing::warn!(%fault, "the log could not be completed or indexed. The next run tries again")
             }
@@ -176,7 +181,7 @@ impl<N: BackupNode> BackupJob<N> {
             Ok(_) => {}
         }
         if self.plan.log_retention.is_some() {
-            // Copying the log again confirms the backfilled batches to the ledger.
+            // Run the log backup again, which tells the ledger that the backfilled batches are now archived.
             retry_while_catching_up(async || self.copy_log(&mut cursor).await).await?;
         }
         Ok(summary)
@@ -241,7 +246,8 @@ impl<N: BackupNode> BackupJob<N> {
         let mut cursor = LogCursor::default();
         loop {
             if let Err(fault) = self.copy_log(&mut cursor).await {
-                // a snapshot resumes the log after a gap, and frees full storage
+                // Trigger a snapshot, which lets the log resume after a gap, and which deletes expired data if the
+                // storage is full.
                 if matches!(fault, RepositoryFault::LogGap(_)) || (fault.is_full() && self.plan.retention.is_some()) {
                     self.snapshot_due.notify_waiters();
                 }
@@ -285,8 +291,10 @@ impl<N: BackupNode> BackupJob<N> {
         }
     }
 
-    /// Builds the error for the case that no node is usable. A node of another cluster makes the error fatal, unless
-    /// the job has reached the right ledger before and a currently unavailable node may belong to that ledger.
+    /// Builds the error to return when no node can be backed up.
+    ///
+    /// A node of another cluster makes the error fatal, unless the job has reached the right cluster before and some
+    /// nodes are merely unavailable.
     fn no_node_fault(&self, problems: &[Problem], mut reasons: Vec<String>) -> RepositoryFault {
         let may_return = !problems.is_empty() && self.has_found_ledger.load(Ordering::Relaxed);
         let is_forked = !reasons.is_empty() && !may_return;
@@ -319,7 +327,7 @@ impl<N: BackupNode> BackupJob<N> {
             let result = self.store_snapshot(progress).await;
             let is_full = self.plan.retention.is_some() && result.as_ref().is_err_and(RepositoryFault::is_full);
             if is_full {
-                // This also removes the incomplete snapshot, so that the log can continue.
+                // Free space, including the chunks of the failed snapshot, so that log backups can continue.
                 self.free_space().await?;
             }
             result
@@ -345,14 +353,14 @@ impl<N: BackupNode> BackupJob<N> {
         let (index, (report, taken_ms, begin, parts)) =
             retry_while_catching_up(async || self.with_any_node(0, &open).await).await?;
         let (manifest, new_bytes) = self.repository.add_files(begin, parts, taken_ms, progress).await?;
-        // sending a snapshot under load can make its node lag
+        // Retry until the node has caught up, because sending a snapshot under load can make a node lag.
         let clocks = retry_while_catching_up(async || {
             self.commit_snapshot(&self.nodes[index], &report, &manifest, taken_ms).await
         })
         .await?;
         self.metrics.send_modify(|metrics| (metrics.snapshot_time, metrics.snapshot_storage_failed) = (started, false));
-        // An expiry failure does not fail the snapshot. Otherwise, storage that forbids deletion would cause endless
-        // snapshots.
+        // Report success even if old snapshots cannot be deleted. Otherwise, storage that forbids deletion would make
+        // the job retry the snapshot for ever.
         let expired = self.repository.expire(&self.plan, clocks, StorageSpace::Available).await;
         let expired_snapshots = expired.or_else(|fault| self.count_failure("expiry", fault).map(|()| 0))?;
         let (batch, bytes) = (manifest.head().batch, manifest.snapshot().total_bytes());
@@ -365,8 +373,8 @@ impl<N: BackupNode> BackupJob<N> {
         Ok(SnapshotSummary { batch, bytes, new_bytes, expired_snapshots })
     }
 
-    /// Checks the node again, then stores the snapshot's manifest. Hours may have passed since the first check, and the
-    /// log may have come from another node.
+    /// Checks again that the node belongs to the repository's ledger, then stores the snapshot's manifest. The upload
+    /// may have taken hours, during which the log may have been extended from another node.
     async fn commit_snapshot(
         &self,
         node: &N,
@@ -416,7 +424,8 @@ impl<N: BackupNode> BackupJob<N> {
             *guard = Some(lineage.with_head(end.head));
             drop(guard);
             if self.metrics.borrow().log_time.is_zero() {
-                // only now is it certain that this process belongs to the repository's ledger
+                // Store the retention setting only after the first log backup, which proves that this process is
+                // backing up the repository's own ledger.
                 if let Some(retention) = self.plan.log_retention {
                     self.repository.set_log_retention(retention).await?;
                 }
@@ -460,8 +469,8 @@ impl<N: BackupNode> BackupJob<N> {
         Ok(())
     }
 
-    /// Finds where to resume copying: the end of the contiguous log that follows the newest snapshot that the log has
-    /// reached. Batches after a gap are copied again.
+    /// Finds the position at which the log backup resumes. The search starts at the newest snapshot that the stored log
+    /// reaches, and follows the log to its end or first gap. Batches after a gap are copied again.
     async fn find_log_end(&self, node: &N) -> Result<Option<LogEnd>, RepositoryFault> {
         let log = self.repository.list_log().await?;
         let highest = log.iter().map(|(_, last)| *last).max().unwrap_or_default();
@@ -491,14 +500,14 @@ impl<N: BackupNode> BackupJob<N> {
     }
 }
 
-/// Whether a node that reports this problem is running, and is expected to serve soon.
+/// Returns whether this kind of error is temporary: the node is running, and is expected to serve requests soon.
 const fn is_temporary(kind: ProblemKind) -> bool {
     use ProblemKind::{NoLeader, Overloaded, ShuttingDown, StaleRead, Starting, Timeout};
     matches!(kind, NoLeader | Overloaded | ShuttingDown | StaleRead | Starting | Timeout)
 }
 
-/// Repeats a step while a node lags, has no quorum, or is busy. Endpoints at which nothing listens fail at once, unless the
-/// node restarts during the wait.
+/// Retries `step` for a limited time while the node lags, has no quorum, or is busy. An unreachable node is an
+/// immediate error on the first attempt, but is assumed to be restarting on later attempts.
 async fn retry_while_catching_up<T>(
     mut step: impl AsyncFnMut() -> Result<T, RepositoryFault>,
 ) -> Result<T, RepositoryFault> {

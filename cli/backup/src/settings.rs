@@ -1,4 +1,4 @@
-//! The variables that configure object storage. Every command reads them here, from its environment or from a file.
+//! Reads the variables that configure object storage, from the environment or from a file.
 //!
 //! Values are secret. No error or `Debug` output contains a value, except for file paths.
 
@@ -15,7 +15,7 @@ use service::settings::{trim_padding, trim_quotes};
 use crate::RepositoryFault;
 pub(crate) use providers::Bucket;
 
-/// Why storage settings cannot be used.
+/// An error that describes why the object storage settings are invalid or unreadable.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct StorageSettingsFault(String);
@@ -26,7 +26,8 @@ impl From<StorageSettingsFault> for RepositoryFault {
     }
 }
 
-/// The address of object storage and its credentials, under the names that each provider's own tools use.
+/// The endpoint and credentials of object storage, keyed by the provider's standard environment variable names, such as
+/// `AWS_REGION`.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct StorageSettings(BTreeMap<String, String>);
 
@@ -53,7 +54,8 @@ impl StorageSettings {
         Self(normalised.filter(|(_, value)| !value.is_empty()).collect())
     }
 
-    /// Reads `NAME=VALUE` lines. Shells, Compose and systemd all read each resulting value literally between single quotes.
+    /// Parses `NAME=VALUE` lines. Every accepted value can be passed to a shell, Compose or systemd in single quotes
+    /// without escaping.
     ///
     /// # Errors
     /// If a line is malformed or ambiguous.
@@ -72,25 +74,26 @@ impl StorageSettings {
             .map_err(|reason| StorageSettingsFault(format!("{}: {reason}", path.display())))
     }
 
-    /// The variables by name.
+    /// Returns the value of each variable, keyed by the variable's name.
     pub const fn variables(&self) -> &BTreeMap<String, String> {
         &self.0
     }
 
-    /// The URL of the server that holds `location`, unless it is the provider's default.
+    /// Returns the custom endpoint URL configured for `location`, or `None` if the provider's default is used.
     #[must_use]
     pub fn endpoint(&self, location: &str) -> Option<&str> {
         Some(Bucket::from_location(location).ok()??.endpoint(self)?.1)
     }
 
-    /// Whether `location` is in object storage for which these settings hold no credentials.
+    /// Returns whether `location` is in object storage and these settings contain no credentials for it. Access then
+    /// relies on the host's own cloud credentials.
     #[must_use]
     pub fn needs_host_identity(&self, location: &str) -> bool {
         Bucket::from_location(location).ok().flatten().is_some_and(|bucket| !bucket.has_credentials(self))
     }
 
-    /// Validates the settings for a location without using the network. A file that they name is checked only if it exists
-    /// here, because the settings may be meant for another host.
+    /// Validates the settings for `location` without using the network. Key and certificate files are checked only if
+    /// they exist on this host, because the settings may be meant for another host.
     ///
     /// # Errors
     /// If the backup process would refuse the location or the settings.
@@ -103,7 +106,7 @@ impl StorageSettings {
         self.0.get(name).map(String::as_str)
     }
 
-    /// The first of `names` that is set, and its value.
+    /// Returns the name and value of the first variable in `names` that is set.
     fn first_set(&self, names: &[&'static str]) -> Option<(&'static str, &str)> {
         names.iter().find_map(|name| Some((*name, self.get(name)?)))
     }

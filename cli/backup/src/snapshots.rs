@@ -1,4 +1,5 @@
-//! Snapshots in a repository. Files are stored under their hashes, so that snapshots share those that have not changed.
+//! Stores snapshots in a backup repository. Files are stored under their hashes, so unchanged files are shared between
+//! snapshots.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
@@ -15,8 +16,8 @@ use crate::{Repository, RepositoryFault};
 
 pub(crate) const SNAPSHOTS_DIRECTORY: &str = "snapshots";
 pub(crate) const CHUNKS_DIRECTORY: &str = "chunks";
-/// Files are split into objects of this size, so that requests are short and an interrupted upload leaves no partial
-/// data.
+/// The size of the chunks into which snapshot files are split, in bytes. Chunking keeps requests short, and an
+/// interrupted upload leaves no partial data.
 const CHUNK_BYTES: usize = 8 << 20;
 
 /// Identifies a snapshot in its repository.
@@ -69,8 +70,8 @@ impl Repository {
         Ok(BackupManifest::read(&self.get(&snapshot.path()).await?)?)
     }
 
-    /// Reads a snapshot's manifest. A corrupt manifest does not affect other snapshots, so it gives a warning and
-    /// `None`.
+    /// Reads a snapshot's manifest. Logs a warning and returns `None` if the manifest is corrupt, so that the other
+    /// snapshots stay usable.
     ///
     /// # Errors
     /// If the storage fails, or the format is unknown.
@@ -89,7 +90,8 @@ impl Repository {
         })
     }
 
-    /// Builds a snapshot request that excludes the fully stored files of the newest snapshot.
+    /// Builds the request for a new snapshot. The request lists the intact files of the newest stored snapshot, so that
+    /// the node does not send them again.
     pub(crate) async fn snapshot_request(&self) -> Result<wire::BackupRequest, RepositoryFault> {
         let is_stored = self.stored_file_predicate().await?;
         let mut known = Vec::new();
@@ -132,7 +134,7 @@ impl Repository {
 
     /// Completes a snapshot by storing its manifest, after checking that all its files are present.
     pub(crate) async fn add_manifest(&self, manifest: &BackupManifest, taken_ms: u64) -> Result<(), RepositoryFault> {
-        // Another process may have deleted chunks in the meantime.
+        // Check that all chunks still exist, because another process may have deleted some since the upload.
         let is_stored = self.stored_file_predicate().await?;
         if let Some(missing) = manifest.snapshot().files().iter().find(|file| !is_stored(file)) {
             return Err(RepositoryFault::StoreFailed(format!("{} disappeared after it was written", missing.name())));

@@ -14,12 +14,12 @@ use proto::{Problem, ProblemKind, wire};
 
 use crate::guards::Guard;
 
-/// Consecutive batches from a node.
+/// A stream of consecutive batch records from a node.
 pub type BatchRecordStream = BoxStream<'static, Result<BatchRecord, Problem>>;
 /// A snapshot from a node: its manifest, then its files.
 pub type SnapshotStream = BoxStream<'static, Result<wire::BackupPart, tonic::Status>>;
 
-/// Distinguishes clusters whose ledgers have the same name.
+/// A cluster's incarnation id and members, which distinguish it from other clusters with the same ledger name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ClusterIdentity {
     /// The cluster's incarnation id, which is empty before protocol 6.
@@ -31,7 +31,7 @@ pub struct ClusterIdentity {
 /// A node's state after it has applied every write that its cluster has acknowledged.
 #[derive(Debug, Clone)]
 pub struct NodeReport {
-    /// The newest head.
+    /// The node's newest ledger head.
     pub head: Head,
     /// The identity of the node's cluster.
     pub identity: ClusterIdentity,
@@ -40,8 +40,8 @@ pub struct NodeReport {
 }
 
 impl NodeReport {
-    /// Fails if the node's address now serves a different incarnation. The next report identifies that incarnation's
-    /// ledger.
+    /// Fails if `current_incarnation` differs from the incarnation in this report, which means that the cluster at the
+    /// node's address was upgraded or replaced. A retry fetches a new report and verifies the node again.
     pub(crate) fn require_incarnation(&self, current_incarnation: &[u8]) -> Result<(), Problem> {
         if self.identity.incarnation == current_incarnation || !Guard::IncarnationCheck.is_enabled() {
             return Ok(());
@@ -54,7 +54,7 @@ impl NodeReport {
 /// The operations that a backup job needs from one node.
 #[expect(async_fn_in_trait, reason = "a job is never moved to another task")]
 pub trait BackupNode {
-    /// The node's address, for use in messages.
+    /// Returns the node's address, for use in log and error messages.
     fn address(&self) -> &str;
     /// Returns the node's state after the node has caught up with its cluster.
     async fn report(&self) -> Result<NodeReport, Problem>;
@@ -65,13 +65,13 @@ pub trait BackupNode {
     async fn attestations(&self, from: u64) -> Result<Vec<Numbered>, Problem>;
     /// Returns the number of the first attestation that covers `batch`, or else the number of the newest attestation.
     async fn attestation_near(&self, batch: u64) -> Result<u64, Problem>;
-    /// A new snapshot, without the files that the request lists as known.
+    /// Streams a new snapshot, omitting the files that `request` lists as already stored.
     async fn snapshot(&self, request: wire::BackupRequest) -> Result<SnapshotStream, Problem>;
     /// Returns the node's current head if a majority of the voters sign it promptly.
     async fn signed_head(&self) -> Result<Option<SignedHead>, Problem>;
     /// Returns the root hashes of the requested Merkle subtrees that the node still retains.
     async fn subtrees(&self, requested: &BTreeSet<Subtree>) -> Result<SubtreeHashes, Problem>;
-    /// Which batches are proved and archived.
+    /// Returns which of the ledger's batches are proved, and which are archived.
     async fn coverage(&self) -> Result<Coverage, Problem>;
     /// Reports to the ledger which batches and attestations the archive has stored.
     async fn confirm_archive(&self, request: wire::ConfirmArchiveRequest) -> Result<(), Problem>;

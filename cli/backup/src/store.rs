@@ -21,7 +21,8 @@ use crate::{RepositoryFault, StorageSettings};
 pub(crate) const CONTACT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a writer retries a request before it counts a failure and restarts the snapshot or the log copy.
 pub(crate) const WRITER_RETRY_TIMEOUT: Duration = Duration::from_secs(2 * 60);
-/// How long a reader retries a request. This is long because giving up can lose hours of work.
+/// How long a restore or another reader retries a storage request. The timeout is long, because giving up can lose
+/// hours of work.
 pub(crate) const READER_RETRY_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// The minimum number of attempts, because one attempt that times out can use up the whole retry timeout.
 const ATTEMPTS_MIN: u32 = 3;
@@ -37,8 +38,8 @@ pub(crate) trait ObjectStorage: Debug + Send + Sync {
     fn store<'a>(&'a self, name: &'a str, content: Bytes) -> StorageFuture<'a, ()>;
     fn listing<'a>(&'a self, directory: &'a str) -> StorageFuture<'a, Vec<ObjectMeta>>;
     fn remove<'a>(&'a self, names: &'a [String]) -> StorageFuture<'a, ()>;
-    /// Lists at least the objects whose names are between `after` and `until`. `until` may be set only if listings are
-    /// sorted.
+    /// Lists the objects whose names are between `after` and `until`, and possibly others. Pass `until` only if the
+    /// storage lists objects in sorted order.
     fn partial_listing<'a>(
         &'a self,
         directory: &'a str,
@@ -157,7 +158,7 @@ mod tests {
             .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() });
         let (store, requests): (Arc<dyn ObjectStore>, _) = (Arc::new(store.build().unwrap()), AtomicUsize::new(0));
         let serve = async {
-            // Connections stay open, so an incomplete response times out.
+            // Keep the connections open, so that an incomplete response causes a timeout.
             let mut connections = Vec::new();
             loop {
                 let mut lines = BufReader::new(listener.accept().await.unwrap().0).lines();

@@ -1,9 +1,10 @@
-//! Writer claims, which ensure that only one process writes to a repository at a time.
+//! Writer leases, which ensure that only one process writes to a repository at a time.
 //!
-//! A writer stores a claim under the next number, and renews the claim by changing its content. Before every change,
-//! the writer checks that its claim is still the highest. A new writer watches the highest claim. The new writer is
-//! refused if the content changes, and takes over if the claim is released or unchanged for [`CLAIM_EXPIRY`]. No two
-//! clocks are compared, and the storage needs neither conditional writes nor permission to delete.
+//! A writer stores a lease object under the next sequence number, and renews the lease by changing the object's
+//! content. Before every write or deletion, the writer checks that its lease still has the highest number. A new writer
+//! watches the highest-numbered lease: it fails if that lease is renewed, and takes over if the lease is released or
+//! unchanged for [`CLAIM_EXPIRY`]. No two clocks are compared, and the storage needs neither conditional writes nor
+//! permission to delete.
 //!
 //! Known limitation: a request that was sent before a takeover cannot be cancelled.
 
@@ -30,9 +31,10 @@ use crate::{Repository, RepositoryFault};
 
 pub(crate) const WRITERS_DIRECTORY: &str = "writers";
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a claim stays valid without renewal. This allows several renewals to fail before the writer is replaced.
+/// How long a writer's lease stays valid without renewal. This allows several renewals to fail before the writer is
+/// replaced.
 pub(crate) const CLAIM_EXPIRY: Duration = Duration::from_secs(20);
-/// How often a new writer polls the previous writer's claim.
+/// How often a new writer polls the previous writer's lease.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,14 +42,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 struct ClaimContent {
     /// A human-readable description of the writer's process and host.
     process: String,
-    /// The boot id of the host on which the writer has locked the directory. On that host, a free lock proves that the
-    /// writer has exited.
+    /// The boot id of the writer's host, if the writer holds a file lock on the repository's directory. A process on
+    /// the same host that acquires the lock knows that this writer has exited.
     locked_by: Option<String>,
     renewals: u64,
     released: bool,
 }
 
-/// The exclusive right to write to a repository. A dropped claim is no longer renewed, and expires.
+/// The exclusive right to write to a repository. A dropped lease is no longer renewed, and expires.
 #[derive(Debug)]
 pub struct WriterClaim {
     repository: Repository,
@@ -65,7 +67,7 @@ fn read_kernel_parameter(name: &str) -> Option<String> {
 }
 
 impl WriterClaim {
-    /// Becomes the repository's writer, and removes the claims and unfinished uploads of earlier writers.
+    /// Acquires the writer lease, and removes the leases and unfinished uploads of earlier writers.
     ///
     /// # Errors
     /// If another writer is running, or the storage fails.
@@ -85,11 +87,13 @@ impl WriterClaim {
         let earlier_claims: Vec<_> =
             repository.list_numbered(WRITERS_DIRECTORY).await?.into_iter().filter(|claim| *claim < name).collect();
         if earlier_claims.iter().any(|(number, _)| *number == name.0) {
-            // A competing writer that started at the same time may have a request in flight.
+            // Wait for one lease duration, because a competing writer that started at the same time may have a request
+            // in flight.
             sleep(CLAIM_EXPIRY).await;
         }
         repository.require_present().await?;
-        // The storage may forbid deletion, and lower claims are harmless, so errors are ignored.
+        // Delete the earlier writers' leases. Ignore errors, because the storage may forbid deletion and superseded
+        // leases are harmless.
         drop(repository.objects.remove(&earlier_claims.into_iter().map(claim_path).collect::<Vec<_>>()).await);
         if let Some(directory) = &repository.directory {
             remove_unfinished_uploads(directory);
@@ -97,13 +101,13 @@ impl WriterClaim {
         Ok(Self { repository, name, renewal, _lock: lock })
     }
 
-    /// A handle that changes the repository only while this claim is the highest.
+    /// Returns a repository handle whose writes and deletions fail once another writer has taken over.
     pub fn repository(&self) -> Repository {
         self.repository.clone()
     }
 
-    /// Marks the claim as released, so that a new writer can start immediately. The claim stays stored, so that no
-    /// lower claim becomes valid again. If the release fails, the claim expires.
+    /// Marks the lease as released, so that a new writer can start immediately. The lease object is not deleted,
+    /// because an older lease would then become valid again. If the release fails, the lease expires.
     pub async fn release(self) {
         drop(self.renewal);
         let released = ClaimContent { released: true, ..ClaimContent::default() };
@@ -113,7 +117,8 @@ impl WriterClaim {
 
 /// Removes unfinished uploads, which are files named `OBJECT#NUMBER` that no listing shows.
 fn remove_unfinished_uploads(directory: &Path) {
-    // The writer creates this directory, so that it has permission to list the pins of any user.
+    // Create the directory in which readers mark snapshots as in use. Creating it before any reader does makes the
+    // writer its owner, so the writer can list every user's entries.
     drop(fs::create_dir(directory.join(PINS_DIRECTORY)));
     let archive_directories =
         ["heads", "restores", "retention", "searched", "index/1/runs", "index/1/keys", "index/1/trees"];
@@ -148,7 +153,8 @@ fn remove_unfinished_uploads(directory: &Path) {
 }
 
 impl Repository {
-    /// Fails if this handle has a writer claim and another writer has taken over. Does not retry.
+    /// Checks that no other process has taken over this handle's writer lease, if it has one. The request is not
+    /// retried.
     pub(crate) async fn require_claim(&self) -> Result<(), RepositoryFault> {
         let Some(own_claim) = self.claim.filter(|_| Guard::WriterFencing.is_enabled()) else { return Ok(()) };
         let claims = self.objects.listing(WRITERS_DIRECTORY).await?;
@@ -158,12 +164,14 @@ impl Repository {
                 "{}, which has taken over",
                 self.claim_holder(highest).await
             ))),
-            // The next renewal stores the claim again, unless the whole repository has disappeared.
+            // Treat a missing lease as a retryable error, because the next renewal stores it again unless the whole
+            // repository has disappeared.
             _ => Err(RepositoryFault::StoreUnavailable(format!("{} has disappeared", claim_path(own_claim)))),
         }
     }
 
-    /// Approximates the storage's clock by the modification time of this writer's claim, in milliseconds of Unix time.
+    /// Approximates the storage's clock by the modification time of this writer's lease object, in milliseconds of Unix
+    /// time.
     pub(crate) async fn storage_time_ms(&self) -> Result<i64, RepositoryFault> {
         let claims = self.list(WRITERS_DIRECTORY).await?;
         let own_claim = claims.iter().find(|claim| parse_name_numbers::<2>(claim).map(ClaimName::from) == self.claim);
@@ -176,7 +184,7 @@ impl Repository {
         let Some(directory) = self.directory.as_ref().and_then(|directory| File::open(directory).ok()) else {
             return Ok(None);
         };
-        // A process that was just killed may still hold the lock.
+        // Retry briefly, because a process that was just killed may still hold the lock.
         for _ in 0..4 {
             match directory.try_lock() {
                 Ok(()) => return Ok(Some(directory)),
@@ -193,14 +201,15 @@ impl Repository {
         if process.is_empty() { "an unknown process".to_owned() } else { process }
     }
 
-    /// Reads a claim's content. A missing or corrupt claim is treated as empty.
+    /// Reads a writer's lease. A missing or corrupt lease is treated as empty.
     async fn claim_content(&self, claim: ClaimName) -> Result<ClaimContent, RepositoryFault> {
         let content =
             self.fetch(&claim_path(claim)).await?.and_then(|object| self.protection.open(&claim_path(claim), object));
         Ok(content.and_then(|content| serde_json::from_slice(&content).ok()).unwrap_or_default())
     }
 
-    /// Waits until the highest claim is released or has expired, and returns its number.
+    /// Waits until the previous writer's lease is released or has expired, and returns its sequence number. Fails if
+    /// that writer is still running.
     async fn wait_for_last_claim(&self, own_claim: &ClaimContent) -> Result<u64, RepositoryFault> {
         let mut watched = None;
         loop {
@@ -245,7 +254,7 @@ impl Repository {
         loop {
             sleep(pause).await;
             content.renewals += 1;
-            // A single hanging request must not let the claim expire.
+            // Time out each renewal, so that one hanging request cannot let the lease expire.
             let renewed = timeout(RENEWAL_INTERVAL, self.renew_once(name, &content)).await;
             pause = if renewed.is_err() { Duration::ZERO } else { RENEWAL_INTERVAL };
             if !matches!(renewed, Ok(Ok(()))) {

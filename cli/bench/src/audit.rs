@@ -23,10 +23,10 @@ use crate::report::Report;
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum wait for the next message of an update stream.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(20);
-/// How many receipts are verified.
+/// The number of receipts that the audit samples and verifies.
 const RECEIPT_SAMPLE_SIZE: usize = 50;
 
-/// The end state that the ledger has to confirm.
+/// The state that the audit expects the ledger to be in after a workload.
 #[derive(Debug, Clone)]
 pub struct ExpectedState<'a> {
     /// The transactions that were acknowledged as committed.
@@ -69,8 +69,8 @@ pub async fn audit(
     report.receipts_verified = verify_receipts(nodes, expected.acknowledged, report).await;
 }
 
-/// Waits until all nodes report the same head. Only a linearizable read covers every acknowledged transaction, because
-/// a local read returns the last signed head.
+/// Waits until all nodes report the same head. The reads are linearizable, because a local read returns the last signed
+/// head, which may omit acknowledged transactions.
 async fn wait_for_common_head(nodes: &[Client]) -> Result<Head, String> {
     let started_at = Instant::now();
     loop {
@@ -167,7 +167,7 @@ impl RecomputedHistory {
     }
 }
 
-/// How many allocations of these assets were neither settled nor returned.
+/// Counts the allocations of the assets in `supply` that were neither settled nor refunded.
 fn count_locked_allocations(history: &RecomputedHistory, supply: &[(AssetType, Quantity)]) -> usize {
     let is_workload_asset = |asset: &AssetType| supply.iter().any(|(issued, _)| issued == asset);
     let locked =

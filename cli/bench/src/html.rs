@@ -1,4 +1,4 @@
-//! Reports as HTML pages. Each is a single file that contains its styles and charts.
+//! Renders benchmark reports as self-contained HTML files, with embedded styles and charts.
 
 mod chart;
 mod load;
@@ -29,7 +29,7 @@ pub struct Page {
 }
 
 impl Page {
-    /// A page with a heading and a sentence below it.
+    /// Creates an HTML page that starts with a title and a subtitle.
     #[must_use]
     pub fn new(title: &str, subtitle: &str) -> Self {
         let mut page =
@@ -79,7 +79,7 @@ impl Page {
         self.push(format_args!("<tr>{cells}</tr>\n"));
     }
 
-    /// Adds charts side by side. Empty ones are left out.
+    /// Adds charts side by side, omitting any chart that has no data.
     pub fn add_charts(&mut self, charts: &[Chart]) {
         self.body.push_str("<div class=\"charts\">\n");
         for chart in charts.iter().filter(|chart| !chart.is_empty()) {
@@ -97,7 +97,7 @@ impl Page {
         self.body.write_fmt(text).expect("writing to memory cannot fail");
     }
 
-    /// The complete page as HTML. `title` is the title of the browser window.
+    /// Returns the complete HTML document. `title` is the title of the browser window.
     #[must_use]
     pub fn finish(self, title: &str) -> String {
         format!(

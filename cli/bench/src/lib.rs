@@ -23,8 +23,8 @@ pub mod html;
 pub mod audit;
 pub mod proofs;
 
-/// Whether this is the build of `./demo` and `./test`: hardly optimised, and with debug assertions.
+/// Whether this is the lightly optimised build with debug assertions that `./demo` and `./test` use.
 pub const IS_QUICK_BUILD: bool = cfg!(debug_assertions);
-/// The warning that accompanies every measurement from the quick build.
+/// The warning that is shown with measurements from a lightly optimised build, which is slower than a release build.
 pub const QUICK_BUILD_NOTE: &str =
     "This is the quick build, which is slower than a release build. For benchmarks, use `scripts/build-optimised`.";

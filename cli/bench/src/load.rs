@@ -1,4 +1,4 @@
-//! One measured run of settlements: issues assets to the parties, lets the load warm up, and then measures.
+//! Runs one settlement benchmark: issues assets to the parties, warms up, and then measures.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,13 +20,13 @@ use crate::trade::{Market, TradeFault, TradeOptions};
 /// The arrival model, which decides when settlements start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Arrivals {
-    /// Each pair starts its next settlement as soon as the last one has ended.
+    /// Each pair of trading parties starts its next settlement as soon as its previous settlement has finished.
     ClosedLoop,
-    /// Settlements start at a fixed rate. Each is done by a pair that is idle.
+    /// Settlements start at a fixed rate, and each is assigned to an idle pair of trading parties.
     OpenLoop(Schedule),
 }
 
-/// The options of a run.
+/// The options of a benchmark run.
 #[derive(Debug, Clone)]
 pub struct LoadOptions {
     /// Whether settlements arrive in a closed loop or at a fixed rate.
@@ -39,15 +39,15 @@ pub struct LoadOptions {
     pub signs_observed_head: bool,
     /// The number of unspent outputs to create before the run.
     pub unspent_outputs: u64,
-    /// How many parties that do not trade get a signing policy before the run.
+    /// The number of signing policies to create before the run, for additional parties that do not trade.
     pub idle_policies: u64,
     /// How long the load runs before the measurement starts. The warm-up is excluded from the results.
     pub warm_up: Duration,
-    /// How long the measurement takes.
+    /// The length of the measured period, which follows the warm-up.
     pub duration: Duration,
 }
 
-/// Why a run could not be completed.
+/// An error that prevented a benchmark run from completing.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadFault {
     /// The client configuration is invalid.
@@ -61,7 +61,7 @@ pub enum LoadFault {
     Task(#[from] tokio::task::JoinError),
 }
 
-/// The load generator's view of the end state, for the audit.
+/// The transactions and asset supply that a benchmark run created. The final audit checks the ledger against them.
 #[derive(Debug, Default)]
 pub struct LoadSummary {
     /// The transactions that were acknowledged as committed.
@@ -95,7 +95,8 @@ impl LoadOptions {
     ) -> Result<LoadSummary, LoadFault> {
         let connect = || nodes.client().sign_observed_head(self.signs_observed_head).connect();
         let connections: Vec<Client> = (0..self.connections.max(1)).map(|_| connect()).collect::<Result<_, _>>()?;
-        // On an idle ledger, the first setup batch can prune the head that the remaining setup transactions would sign.
+        // Use a setup client that does not sign the observed head into its transactions. On an idle ledger, the first
+        // setup batch can prune that head, which would invalidate the remaining setup transactions.
         let setup_client = if self.signs_observed_head { nodes.client().connect()? } else { connections[0].clone() };
         let mut summary = LoadSummary::default();
         if self.unspent_outputs > 0 {

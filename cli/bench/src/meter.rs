@@ -1,9 +1,8 @@
-//! Counts and latencies that workers add to during a run, in total and second by second.
+//! Records counts and latencies during a benchmark run, in total and per second.
 //!
-//! A meter with a window measures only events within that window. Counts are attributed to the time of completion, and
-//! latencies and offered load to the actual or scheduled start. An operation that starts inside the window is timed
-//! until it completes, however late, because omitting the slowest operations would flatter the results (coordinated
-//! omission).
+//! If a measurement window is set, only events within that window are measured. Counts are attributed to the time of
+//! completion. Latencies and offered load are attributed to the actual or scheduled start. An operation that starts
+//! inside the window is timed until it completes, however late, to avoid coordinated omission.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,17 +17,19 @@ use crate::report::{Latency, OfferedLoad, Report, SecondMetrics, u64_to_f64};
 
 /// The longest latency that is recorded exactly, in microseconds: ten minutes.
 const LATENCY_MICROS_MAX: u64 = 600_000_000;
-/// The significant digits of the latency histograms: first for the whole run, then for the many per-second histograms.
+/// The precision of the latency histograms, in significant digits. The first value applies to the whole run, and the
+/// second to the many per-second histograms.
 const SIGNIFICANT_DIGITS: (u8, u8) = (3, 2);
 
-/// The counts and latencies of one run. A progress display can read them while workers write.
+/// Records the counts and latencies of one benchmark run. A progress display can read them while the workers are
+/// recording.
 #[derive(Debug)]
 pub struct Meter {
     /// The meter that aggregates all runs. It receives every count except the offered load.
     parent: Option<Arc<Meter>>,
     window: OnceLock<MeasuredInterval>,
     created_at: Instant,
-    /// Committed settlements, whether inside the window or not.
+    /// The number of committed settlements, including those outside the measurement window.
     pub settlements: AtomicU64,
     state: Mutex<MeterState>,
 }
@@ -46,7 +47,7 @@ struct MeterState {
     rejected: BTreeMap<String, u64>,
 }
 
-/// The counts of a whole run, or of one second of it.
+/// The counters and latency histograms of a whole run, or of one second of a run.
 #[derive(Debug)]
 struct Counts {
     settlements: u64,
@@ -79,8 +80,8 @@ impl Meter {
         Self { parent: Some(Arc::clone(parent)), ..Self::default() }
     }
 
-    /// Restricts measurement to `length` from `begin`. Later calls have no effect. Without a window, a meter measures
-    /// everything.
+    /// Sets the measurement window, which starts at `begin` and lasts for `length`. Later calls have no effect. Without
+    /// a window, all events are measured.
     pub fn set_window(&self, begin: Instant, length: Duration) {
         self.window.get_or_init(|| MeasuredInterval { begin, length });
     }
@@ -100,7 +101,7 @@ impl Meter {
         self.record_latency(started_at, |counts| &mut counts.settlement_latency);
     }
 
-    /// Counts a rejection.
+    /// Counts a rejected transaction under its rejection reason.
     pub fn record_rejection(&self, rejection: &ledger::Rejection) {
         self.parent.iter().for_each(|parent| parent.record_rejection(rejection));
         let name = format!("{} {}", rejection.code(), rejection.name());
@@ -123,7 +124,7 @@ impl Meter {
         self.update_counts(due, |counts| counts.pushed_back += count);
     }
 
-    /// The latency of settlements so far.
+    /// Returns the latency percentiles of the settlements recorded so far.
     pub fn settlement_latency(&self) -> Latency {
         percentiles(&self.state.lock().total.settlement_latency)
     }
@@ -160,8 +161,8 @@ impl Meter {
         });
     }
 
-    /// Sums up several runs: counts and times are added up, and a condition holds if it holds in each run. Latencies are taken
-    /// from this meter, which has seen all runs.
+    /// Combines the reports of several runs. Counts and durations are summed, and a check passes only if it passed in
+    /// every run. Latencies come from this meter, which must have recorded all the runs.
     #[must_use]
     pub fn summarize(&self, workload: &str, runs: Vec<Report>) -> Report {
         let mut summary =
@@ -185,12 +186,13 @@ impl Meter {
         summary
     }
 
-    /// The metrics of each second.
+    /// Returns the metrics for each second of the measurement.
     pub fn timeline(&self) -> Vec<SecondMetrics> {
         self.state.lock().per_second.iter().map(Counts::metrics).collect()
     }
 
-    /// Returns the index of the window's second that contains `at`, or `None` if `at` is outside the window.
+    /// Returns the number of whole seconds from the start of the measurement window to `at`, or `None` if `at` is
+    /// outside the window.
     fn second(&self, at: Instant) -> Option<usize> {
         let window =
             self.window.get().copied().unwrap_or(MeasuredInterval { begin: self.created_at, length: Duration::MAX });
@@ -198,8 +200,8 @@ impl Meter {
         if offset < window.length { usize::try_from(offset.as_secs()).ok() } else { None }
     }
 
-    /// Applies `add` to the run's totals and to the counts of the second that contains `at`, unless `at` is outside the
-    /// window.
+    /// Updates the run's total counters, and the counters of the second that contains `at`, by calling `add`. Does
+    /// nothing if `at` is outside the measurement window.
     fn update_counts(&self, at: Instant, add: impl Fn(&mut Counts)) {
         if let Some(second) = self.second(at) {
             let mut state = self.state.lock();

@@ -37,7 +37,7 @@ pub fn created_outputs(transaction: &SignedTransaction, record: &OutcomeRecord) 
         .collect()
 }
 
-/// The outputs that are positions of this owner and asset.
+/// Selects from `outputs` the positions in `asset` that belong to `owner`.
 pub fn positions_of(outputs: &[LiveOutput], owner: Party, asset: AssetType) -> impl Iterator<Item = LiveOutput> + '_ {
     outputs.iter().copied().filter(move |output| match &output.contract {
         Contract::Position(held) => held.owner == owner && held.asset == asset,
@@ -45,7 +45,7 @@ pub fn positions_of(outputs: &[LiveOutput], owner: Party, asset: AssetType) -> i
     })
 }
 
-/// The outputs that are allocations.
+/// Selects the allocations from `outputs`.
 #[must_use]
 pub fn allocations(outputs: &[LiveOutput]) -> Vec<LiveOutput> {
     outputs.iter().copied().filter(|output| matches!(output.contract, Contract::Allocation(_))).collect()

@@ -1,4 +1,5 @@
-//! Matches arrivals with workers: a bounded set of workers, and a queue of arrivals that none of them could serve yet.
+//! Assigns the scheduled requests (arrivals) of an open-loop workload to a fixed set of workers. Arrivals queue while
+//! all workers are busy.
 //!
 //! Invariant: every arrival has started, is waiting, or has timed out. No arrival is dropped silently.
 
@@ -7,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Idle workers, and the times at which waiting arrivals were due, oldest first.
+/// A pool of idle workers, with a FIFO queue of the scheduled requests (arrivals) that are waiting for a worker.
 #[derive(Debug)]
 pub struct WorkerPool<W> {
     idle: VecDeque<W>,
@@ -16,13 +17,13 @@ pub struct WorkerPool<W> {
 }
 
 impl<W> WorkerPool<W> {
-    /// A pool in which all workers are idle. Arrivals wait at most `wait_max`.
+    /// Creates a pool in which all workers are idle. A queued request times out after waiting `wait_max` for a worker.
     #[must_use]
     pub fn new(workers: impl IntoIterator<Item = W>, wait_max: Duration) -> Self {
         Self { idle: workers.into_iter().collect(), waiting: VecDeque::new(), wait_max }
     }
 
-    /// Queues an arrival that is scheduled for `due`. Arrivals must be queued in chronological order.
+    /// Queues a request that is scheduled to start at `due`. Requests must be queued in chronological order.
     pub fn enqueue_arrival(&mut self, due: Instant) {
         self.waiting.push_back(due);
     }
@@ -32,7 +33,8 @@ impl<W> WorkerPool<W> {
         self.idle.push_back(worker);
     }
 
-    /// Starts the arrival that has waited longest, with the worker that has been idle longest. Returns both.
+    /// Assigns the oldest queued request to the worker that has been idle longest. Returns the worker and the request's
+    /// scheduled start.
     pub fn start(&mut self) -> Option<(W, Instant)> {
         let due = *self.waiting.front()?;
         let worker = self.idle.pop_front()?;
@@ -40,7 +42,7 @@ impl<W> WorkerPool<W> {
         Some((worker, due))
     }
 
-    /// Removes an arrival that has waited too long, and returns when it was due.
+    /// Removes the oldest queued request if it has timed out, and returns its scheduled start.
     pub fn pop_timed_out(&mut self, now: Instant) -> Option<Instant> {
         let due = *self.waiting.front()?;
         if now.saturating_duration_since(due) <= self.wait_max {
@@ -49,12 +51,12 @@ impl<W> WorkerPool<W> {
         self.waiting.pop_front()
     }
 
-    /// Whether arrivals are waiting.
+    /// Whether any request is waiting for a worker.
     pub fn has_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }
 
-    /// The idle workers, once the run has ended.
+    /// Consumes the pool, and returns its idle workers.
     #[must_use]
     pub fn into_idle(self) -> Vec<W> {
         self.idle.into()

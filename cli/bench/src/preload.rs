@@ -81,7 +81,8 @@ async fn issue(
 ) -> Result<(TransactionId, u64), TradeFault> {
     let id = transaction.id();
     let mut outcome = submitter.submit(transaction).await;
-    // The loop terminates, because a transaction has a definite outcome once its validity period is over.
+    // Resolve an unknown outcome until it is definite. This terminates, because every transaction has a definite
+    // outcome once its validity period is over.
     while let Outcome::Unknown { token, .. } = outcome {
         outcome = client.resolve(&token).await;
     }

@@ -12,7 +12,7 @@ use crate::report::{ProcessMetrics, ProcessSample, Report, Resources, u64_to_f64
 
 /// Time between two samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// Unit of the blocks that a file occupies, in bytes (stat(2)).
+/// The size of the blocks in which stat(2) reports a file's disk usage, in bytes.
 const BLOCK_BYTES: u64 = 512;
 
 /// The role under which node processes are reported.
@@ -38,7 +38,7 @@ pub struct MonitoredProcess {
 }
 
 impl MonitoredProcess {
-    /// This process, which generates the load.
+    /// Describes the current process, which is the load generator.
     #[must_use]
     pub fn load_generator() -> Self {
         Self { name: LOAD_GENERATOR.to_owned(), role: LOAD_GENERATOR, pid: std::process::id(), data_directory: None }
@@ -106,8 +106,8 @@ pub fn fill_report(report: &mut Report, monitored: &[MonitoredProcess], metrics:
     report.processes = metrics;
 }
 
-/// The disk space that a directory's files occupy, in bytes. Files that disappear during the count are ignored.
-/// A file with several names counts once.
+/// Returns the disk space that a directory's files occupy, in bytes. Files that are deleted during the scan are
+/// ignored, and hard links to one file count once.
 #[must_use]
 pub fn disk_bytes(directory: &Path) -> u64 {
     deduplicated_disk_bytes(directory, &mut BTreeSet::new())

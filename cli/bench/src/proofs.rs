@@ -39,14 +39,15 @@ impl AttestationTimes {
                     self.lock().entry(last_batch).or_insert_with(|| SystemClock.unix_millis());
                 }
             }
-            // The node is unavailable, so the next call uses another node.
+            // The node is unavailable. Pause before reconnecting, which uses another node.
             sleep(Duration::from_millis(100)).await;
         }
     }
 }
 
-/// Waits until the provers have attested everything. Then verifies all attestations, from the first batch on or after `start`,
-/// and adds the result to the report. Calls `progress` with the number of batches replayed so far, and the total.
+/// Waits until the provers have attested every batch, then verifies the attestations and adds the result to the report.
+/// If `start` is given, verification resumes from that checkpoint. Calls `progress` with the number of batches replayed
+/// so far, and the total.
 pub async fn audit_proofs(
     client: &Client,
     provers: &[Party],
@@ -83,7 +84,8 @@ pub async fn audit_proofs(
         progress(replayed_batches, total);
     };
     let audit_result = match start {
-        // `start` may be at the ledger's end already, which only a resumed audit accepts
+        // Use `resume_audit` because, unlike a new audit, it accepts a checkpoint that is already at the ledger's last
+        // batch.
         Some(start) => client.resume_audit(&options, start, on_batch).await,
         None => client.audit(&options, None, on_batch).await,
     };
@@ -137,13 +139,14 @@ async fn await_provers(client: &Client) -> Result<(), String> {
     }
 }
 
-/// How long batches waited for their attestation, in milliseconds and in batches. A batch is attested when the first
-/// attestation arrives that covers it.
+/// Returns the percentiles of the attestation lag, in milliseconds and in batches. A batch's lag ends when the first
+/// attestation that covers it arrives.
 fn attestation_lags(arrivals: &BTreeMap<u64, u64>, log_times: &BTreeMap<u64, LogTime>) -> [Latency; 2] {
     let (mut millis, mut batches) = (Vec::new(), Vec::new());
-    // log times never decrease, so at any time the ledger had all batches with earlier log times
+    // Log times never decrease, so a binary search of this list finds the ledger's newest batch at any time.
     let times: Vec<(u64, u64)> = log_times.iter().map(|(batch, time)| (time.unix_millis(), *batch)).collect();
-    // each prover chooses its own runs of batches, so an attestation that covers more may arrive first
+    // Find the earliest attestation that reaches each batch. Provers choose their batch ranges independently, so an
+    // attestation that ends at a later batch may arrive first.
     let mut earliest = BTreeMap::new();
     let mut first = u64::MAX;
     for (last_batch, arrived) in arrivals.iter().rev() {
@@ -174,10 +177,11 @@ mod tests {
     fn the_lag_of_a_batch_ends_with_the_first_attestation_that_covers_it() {
         let times = (1..=4).map(|batch| (batch, LogTime::from_unix_millis(batch * 100))).collect();
         let [millis, batches] = attestation_lags(&[(2, 350), (4, 1_000)].into(), &times);
-        // the batches waited 250, 150, 700 and 600 ms; the ledger was at batch 3, then at batch 4
+        // The four batches waited 250, 150, 700 and 600 ms. When the two attestations arrived, the ledger was at
+        // batches 3 and 4.
         assert_eq!((millis.p50, millis.max), (250.0, 700.0));
         assert_eq!((batches.p50, batches.max), (1.0, 2.0));
-        // here, the attestation that covers more arrives first
+        // The attestation up to batch 4 arrives before the attestation up to batch 2.
         let [millis, batches] = attestation_lags(&[(2, 350), (4, 300)].into(), &times);
         assert_eq!((millis.p50, millis.max, batches.max), (0.0, 200.0, 2.0));
         assert_eq!(attestation_lags(&BTreeMap::new(), &times), [Latency::default(); 2]);

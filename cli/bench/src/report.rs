@@ -22,15 +22,15 @@ pub struct Latency {
     pub max: f64,
 }
 
-/// The load that an open loop offered during the measurement.
+/// The load that an open-loop workload attempted to start during the measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
 pub struct OfferedLoad {
     /// The number of settlements that were scheduled to start.
     pub settlements: u64,
     /// The scheduled rate, in settlements per second.
     pub settlements_per_second: f64,
-    /// Scheduled settlements that could not start, because no pair of parties became idle in time or no node accepted
-    /// the first transaction.
+    /// The number of scheduled settlements that could not start, because no pair of parties became idle in time or no
+    /// node accepted the first transaction.
     pub pushed_back: u64,
 }
 
@@ -38,19 +38,19 @@ pub struct OfferedLoad {
 /// offered load covers settlements that were scheduled in it.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
 pub struct SecondMetrics {
-    /// Settlements that committed.
+    /// The number of settlements that committed in this second.
     pub settlements: u64,
-    /// Transactions that committed.
+    /// The number of transactions that committed in this second.
     pub transactions: u64,
-    /// Transactions that no node accepted.
+    /// The number of transactions that no node accepted in this second.
     pub refused: u64,
     /// The number of settlements scheduled for this second, which is zero in a closed loop.
     pub offered: u64,
     /// The number of scheduled settlements that could not start.
     pub pushed_back: u64,
-    /// Latency of the settlements.
+    /// The latency percentiles of the settlements that completed in this second, in milliseconds.
     pub settlement_latency_ms: Latency,
-    /// Latency of the transactions.
+    /// The latency percentiles of the transactions that completed in this second, in milliseconds.
     pub transaction_latency_ms: Latency,
 }
 
@@ -72,7 +72,7 @@ pub struct Resources {
 pub struct ProcessMetrics {
     /// The name by which reports list the process.
     pub name: String,
-    /// The role under which the process's measurements are added up.
+    /// The process's role, such as `nodes` or `validators`. Measurements are summed per role.
     pub role: String,
     /// Resource usage samples, taken once a second.
     pub samples: Vec<ProcessSample>,
@@ -92,46 +92,49 @@ pub struct ProcessSample {
 /// The provers' metrics for a run. The JSON keys are stable.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
 pub struct ProofMetrics {
-    /// Batches that enough provers proved. Each was verified against its evidence.
+    /// The number of batches that the required number of provers attested. Each batch was verified against its
+    /// evidence.
     pub attested_batches: u64,
     /// The number of transactions in the attested batches.
     pub attested_transactions: u64,
-    /// Attestations with the verdict "refuted".
+    /// The number of attestations with the verdict "refuted".
     pub refuted: u64,
-    /// Attestations with the verdict "inconclusive".
+    /// The number of attestations with the verdict "inconclusive".
     pub inconclusive: u64,
     /// Milliseconds from a batch's log time to the arrival of its attestation.
     pub attestation_lag_ms: Latency,
-    /// How many batches the ledger was ahead when the attestation arrived.
+    /// The number of newer batches that the ledger had applied by the time a batch's attestation arrived.
     pub attestation_lag_batches: Latency,
-    /// The number of proof obligations whose pattern was already proved.
+    /// The number of proof cache hits: proof obligations whose structure (pattern) had already been proved.
     pub pattern_hits: u64,
-    /// The number of proof obligations whose pattern had to be proved for the first time.
+    /// The number of proof cache misses: proof obligations whose structure (pattern) had to be proved for the first
+    /// time.
     pub pattern_misses: u64,
     /// Transactions proved per second of prover working time, which is the maximum throughput of one prover.
     pub proved_transactions_per_second: f64,
 }
 
-/// The shape of a block's dependency graph.
+/// Statistics of the transaction dependency graph of a replayed Bitcoin block.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct GraphShape {
-    /// Transactions of the block, including the coinbase.
+    /// The number of transactions in the Bitcoin block, including the coinbase.
     pub transactions: usize,
     /// The number of inputs of the block's transactions, excluding the coinbase.
     pub inputs: usize,
     /// The number of outputs that the block's transactions create.
     pub outputs: usize,
-    /// Inputs that spend an output of the same block.
+    /// The number of inputs that spend an output created in the same Bitcoin block.
     pub in_block_spends: usize,
-    /// Transactions on the longest chain of in-block spends, including both ends.
+    /// The depth of the dependency graph: the number of transactions in the block's longest chain of spends.
     pub depth: usize,
-    /// The most transactions that can run in parallel, because they are on the same level of the graph.
+    /// The width of the dependency graph: the largest number of transactions on one level, all of which can run in
+    /// parallel.
     pub width: usize,
     /// The number of zero-value outputs, which the replay omits.
     pub outputs_without_value: usize,
-    /// Transactions on this ledger that replay the block.
+    /// The number of ledger transactions needed to replay the Bitcoin block.
     pub ledger_transactions: usize,
-    /// Transactions on this ledger that issue the outputs of earlier blocks which the block spends.
+    /// The number of setup transactions, which issue the outputs that the Bitcoin block spends from earlier blocks.
     pub funding_transactions: usize,
 }
 
@@ -142,34 +145,36 @@ pub struct Report {
     pub workload: String,
     /// The length of the measurement in seconds.
     pub seconds: f64,
-    /// Settlements that committed.
+    /// The number of committed settlements.
     pub settlements_committed: u64,
-    /// Settlements that committed, per second.
+    /// The throughput, in committed settlements per second.
     pub settlements_per_second: f64,
-    /// Transactions that committed.
+    /// The number of committed transactions.
     pub transactions_committed: u64,
-    /// Transactions that committed, per second.
+    /// The throughput, in committed transactions per second.
     pub transactions_per_second: f64,
-    /// The time from building a settlement's first transaction, or from its scheduled start in an open loop, to the
-    /// outcome of the settling transaction.
+    /// The end-to-end latency of settlements, in milliseconds. Timing starts when the first transaction is built (in an
+    /// open loop, at the scheduled start), and ends with the outcome of the settling transaction.
     pub settlement_latency_ms: Latency,
     /// The time from submitting a transaction to receiving its outcome.
     pub transaction_latency_ms: Latency,
     /// Counts of rejected transactions, keyed by error code and name.
     pub rejected: BTreeMap<String, u64>,
-    /// Transactions that no node accepted, and that therefore had no effect.
+    /// The number of transactions that no node accepted, and that therefore had no effect.
     pub refused: u64,
-    /// Transactions whose outcome was still unknown at the end.
+    /// The number of transactions whose outcome was still unknown at the end of the run.
     pub unknown: u64,
-    /// Acknowledged transactions that are not committed in some node's history.
+    /// The number of transactions that were acknowledged as committed but are not committed in a node's history, summed
+    /// over all nodes.
     pub lost: u64,
-    /// Allocations of the run that a node still has at the end. Their funds are locked until they expire.
+    /// The number of allocations that were neither settled nor refunded by the end of the run, summed over all nodes.
+    /// Their funds are locked until they expire.
     pub locked: u64,
-    /// Whether all nodes ended with the same head, and each node's history leads to it.
+    /// Whether all nodes reported the same final head, and that head matches each node's recomputed history.
     pub heads_agree: bool,
     /// Whether every asset's unspent outputs add up to its supply, on every node.
     pub conserved: bool,
-    /// Receipts that were verified offline. Each is signed by a majority of the nodes.
+    /// The number of receipts that were verified offline. Each receipt is signed by a majority of the nodes.
     pub receipts_verified: u64,
     /// The number of nodes in the cluster.
     pub nodes: u64,
@@ -179,21 +184,21 @@ pub struct Report {
     pub faults: Vec<String>,
     /// A description of each problem found. Empty if the run passed.
     pub problems: Vec<String>,
-    /// The load that an open loop offered.
+    /// The load that the run attempted to start, if the workload is an open loop.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offered: Option<OfferedLoad>,
-    /// The flags that the load was started with, by name.
+    /// The command line options of the run, keyed by name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, String>,
     /// Whether the audit of the final state was skipped. If so, `lost`, `locked`, `heads_agree` and `conserved` are
     /// meaningless.
     pub audit_skipped: bool,
-    /// Whether the run used the quick build, which is slower than a release build.
+    /// Whether the run used a lightly optimised build with debug assertions, which is slower than a release build.
     pub quick_build: bool,
-    /// The resources that the processes of this machine used.
+    /// The CPU time, memory and disk space that the local processes used.
     #[serde(flatten)]
     pub resources: Option<Resources>,
-    /// How the end of a long run compares with its beginning.
+    /// A comparison of the throughput at the start and at the end of a long run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sustained: Option<SustainedThroughput>,
     /// For each minute, the time spent in each pipeline stage and the bottleneck.
@@ -202,7 +207,7 @@ pub struct Report {
     /// Counts and latencies for each second of the run.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub timeline: Vec<SecondMetrics>,
-    /// The samples of each process, one per second.
+    /// The CPU and memory samples of each process, taken once a second.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub processes: Vec<ProcessMetrics>,
     /// The dependency graph statistics of the replayed block, if the workload replays one.
@@ -233,10 +238,10 @@ impl Report {
     }
 }
 
-/// A count as a floating-point number. Exact up to 2^53.
+/// Converts a `u64` count to a floating-point number. The result is exact up to 2^53.
 #[must_use]
 pub fn u64_to_f64(count: u64) -> f64 {
-    // convert the upper and the lower 32 bits separately, so that no cast can truncate
+    // Convert the upper and lower 32 bits separately, which avoids a lossy cast.
     let [a, b, c, d, e, f, g, h] = count.to_be_bytes();
     f64::from(u32::from_be_bytes([a, b, c, d])) * 4_294_967_296.0 + f64::from(u32::from_be_bytes([e, f, g, h]))
 }
@@ -247,8 +252,8 @@ pub fn usize_to_f64(value: usize) -> f64 {
     u64_to_f64(saturating::to_u64(value))
 }
 
-/// Clamps a number to the range from 0 to 10^15, and truncates it to an integer. The conversion uses `Duration`
-/// because, unlike a cast, that is checked.
+/// Clamps a number to the range from 0 to 10^15, and truncates it to an integer. The conversion goes through `Duration`
+/// to avoid an unchecked cast.
 #[must_use]
 pub fn truncate_to_u64(number: f64) -> u64 {
     std::time::Duration::from_secs_f64(number.clamp(0.0, 1e15)).as_secs()

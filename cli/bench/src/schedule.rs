@@ -6,7 +6,8 @@ use seams::saturating;
 
 const NANOS_PER_SECOND: u128 = 1_000_000_000;
 
-/// Arrivals at a fixed rate; arrival 0 is due at the start. Each time is computed from the start, so it does not drift.
+/// The start times of requests (arrivals) at a fixed rate, beginning at time zero. Each time is computed from the start
+/// of the run, so rounding errors do not accumulate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Schedule {
     settlements_per_second: u32,
@@ -14,7 +15,8 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// Creates a schedule with the given rate and number of settlements per arrival. Returns `None` if either is zero.
+    /// Creates a schedule that starts `settlements_per_arrival` settlements at a time, at the given overall rate.
+    /// Returns `None` if either argument is zero.
     #[must_use]
     pub const fn new(settlements_per_second: u32, settlements_per_arrival: u16) -> Option<Self> {
         if settlements_per_second == 0 || settlements_per_arrival == 0 {
@@ -23,7 +25,7 @@ impl Schedule {
         Some(Self { settlements_per_second, settlements_per_arrival })
     }
 
-    /// When this arrival is due, as time since the start.
+    /// Returns the scheduled time of request number `arrival`, relative to the start of the run.
     #[must_use]
     pub fn arrival_offset(&self, arrival: u64) -> Duration {
         let settlements = u128::from(arrival) * u128::from(self.settlements_per_arrival);
@@ -31,7 +33,7 @@ impl Schedule {
         Duration::from_nanos(saturating::to_u64(nanos))
     }
 
-    /// How many arrivals are due before this time.
+    /// Returns the number of requests scheduled before `time`, which is relative to the start of the run.
     #[must_use]
     pub fn arrivals_before(&self, time: Duration) -> u64 {
         let nanos_by_rate = time.as_nanos() * u128::from(self.settlements_per_second);

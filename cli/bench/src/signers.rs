@@ -1,4 +1,4 @@
-//! How the parties of a workload sign: with their founding keys, or under 2-of-3 policies.
+//! The signing keys of benchmark parties. A party signs either with its founding key or under a 2-of-3 signing policy.
 
 use client::{ChangeOutcome, Client, Key, Prepared, SignatureFault};
 use futures::{StreamExt, stream};
@@ -11,15 +11,15 @@ use crate::party::derive_party_key;
 use crate::trade::TradeFault;
 
 const SIGNATURE_THRESHOLD: u8 = 2;
-/// The number of policy changes in flight.
+/// The maximum number of signing policy changes that are submitted concurrently.
 const IN_FLIGHT_MAX: usize = 256;
 
-/// The algorithm of a policy's keys.
+/// The signature algorithm of the keys in a signing policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Algorithm {
-    /// Validators verify these signatures in batches.
+    /// Ed25519, whose signatures validators check with batch verification.
     Ed25519,
-    /// Validators verify these signatures one by one.
+    /// ECDSA over P-256, whose signatures validators check individually.
     P256,
 }
 
@@ -84,7 +84,8 @@ impl PartyKeys {
         Ok(prepared.with_verified(self.party(), Authorization::Policy { id: *id, signatures }))
     }
 
-    /// The signed change that sets the party's policy, if it has one.
+    /// Builds the signed change that installs the party's first signing policy. Returns `None` if the party signs with
+    /// its founding key.
     fn initial_policy_change(&self, cluster: ClusterId) -> Option<SignedPolicyChange> {
         let (_, officers) = self.policy.as_ref()?;
         let change = PolicyChange::new(cluster, self.party(), None, PolicyAction::Set(policy_of(officers)));
@@ -102,7 +103,8 @@ fn policy_of(officers: &[OfficerKey]) -> Policy {
     Policy::new(quorum.clone(), quorum)
 }
 
-/// Sets the policies of these distinct parties. Calls `progress` with the number set so far.
+/// Installs the signing policies of `parties`, which must be distinct, on the ledger. Calls `progress` with the number
+/// installed so far.
 pub(crate) async fn set_policies(
     client: &Client,
     parties: impl Iterator<Item = PartyKeys> + Send,

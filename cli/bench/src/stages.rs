@@ -1,4 +1,5 @@
-//! Where the processes spent their time in each minute of a run, and what limited the throughput.
+//! Breaks down the CPU and wait time of each process by pipeline stage, and identifies the bottleneck in each minute of
+//! a run.
 
 use std::collections::BTreeMap;
 
@@ -10,21 +11,22 @@ use crate::report::{Report, SecondMetrics, u64_to_f64, usize_to_f64};
 pub const PERIOD_SECONDS: usize = 60;
 /// The label for CPU time that belongs to no pipeline stage, such as HTTP/2 processing.
 const OTHER_STAGE: &str = "other";
-/// The serial pipeline stages, which process one item at a time, and which every commit or proof goes through.
+/// The pipeline stages that process one item at a time. Every commit or proof must go through these stages.
 const SERIAL_STAGES: [&str; 2] = ["log_write", "apply"];
-/// A resource that is busy for this share of the time is saturated.
+/// The utilisation, from 0 to 1, at which a resource is considered saturated.
 const SATURATION_THRESHOLD: f64 = 0.85;
 
 /// The CPU time and wait time of one pipeline stage in one process.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
 pub struct StageTimes {
-    /// CPU time.
+    /// The CPU time that the stage used, in seconds.
     pub cpu_seconds: f64,
-    /// Time waiting for a queue, a peer, the disk, a lock or a CPU. Concurrent waits add up.
+    /// The time that the stage waited for a queue, a peer, the disk, a lock or a CPU, in seconds. Concurrent waits are
+    /// summed.
     pub wait_seconds: f64,
 }
 
-/// Times by process and stage. A process is named by its role and a number, as in `node 1`.
+/// CPU and wait times, keyed by process name (such as `node 1`) and then by pipeline stage.
 pub type StageSample = BTreeMap<String, BTreeMap<String, StageTimes>>;
 
 /// The pipeline stage times for one minute of a run. The last period may be shorter.
@@ -32,11 +34,12 @@ pub type StageSample = BTreeMap<String, BTreeMap<String, StageTimes>>;
 pub struct StageMinute {
     /// The length of the period, in seconds.
     pub seconds: f64,
-    /// Transactions that committed.
+    /// The number of transactions that committed in the period.
     pub transactions: u64,
     /// A description of the resource or stage that limited the throughput.
     pub bottleneck: String,
-    /// The stage times of the processes whose metrics could be read at both the start and the end of the period.
+    /// The CPU and wait times of each process, by pipeline stage. A process is omitted if its metrics were unavailable
+    /// at the start or the end of the period.
     pub processes: StageSample,
 }
 
@@ -90,7 +93,7 @@ fn difference(before: &StageSample, after: &StageSample) -> StageSample {
     let mut deltas = StageSample::new();
     for (process, stage, now) in flattened(after) {
         let Some(earlier) = before.get(process).and_then(|stages| stages.get(stage)) else { continue };
-        // counters start again when a process restarts
+        // Clamp the differences at zero, because the counters reset when a process restarts.
         let times = StageTimes {
             cpu_seconds: (now.cpu_seconds - earlier.cpu_seconds).max(0.0),
             wait_seconds: (now.wait_seconds - earlier.wait_seconds).max(0.0),
@@ -106,8 +109,8 @@ fn flattened(sample: &StageSample) -> impl Iterator<Item = (&str, &str, StageTim
     sample.iter().flat_map(|(name, stages)| stages.iter().map(|(stage, times)| (name.as_str(), stage.as_str(), *times)))
 }
 
-/// Describes the longest stall without commits, which the stage times cannot show. A stall of one second is ignored,
-/// because a low rate can cause it.
+/// Describes the longest period in which no transaction committed, because the per-stage timings do not reveal stalls.
+/// A one-second stall is ignored, because a low rate can cause it.
 fn describe_stall(timeline: &[SecondMetrics]) -> Option<String> {
     let is_closed_loop = timeline.iter().all(|second| second.offered == 0);
     let runs = timeline.split(|second| second.transactions > 0 || (second.offered == 0 && !is_closed_loop));
@@ -133,7 +136,8 @@ fn describe_bottleneck(processes: &StageSample, seconds: f64, machine_load: f64)
 }
 
 impl StageMinute {
-    /// The mean CPU time and wait time of the processes of a role, in microseconds per transaction, in the order of the pipeline.
+    /// Returns the CPU time and wait time of each stage, in pipeline order. The times are in microseconds per
+    /// transaction, averaged over the processes of `role`.
     #[must_use]
     pub fn micros_per_transaction(&self, role: &str) -> Vec<(&'static str, [f64; 2])> {
         let role_processes: Vec<_> =

@@ -22,9 +22,11 @@ pub struct SustainedThroughput {
     pub first_settlements_per_second: f64,
     /// Settlements per second in the last three minutes.
     pub last_settlements_per_second: f64,
-    /// The ratio of the final rate to the initial rate, corrected by the load generator's CPU time per transaction.
+    /// The final throughput divided by the initial throughput, corrected for changes in the machine's speed. The speed
+    /// is estimated from the load generator's CPU time per transaction.
     pub corrected_share: f64,
-    /// The corrected ratio of the slowest full minute's rate to the initial rate.
+    /// The throughput of the slowest full minute divided by that of the first minute, corrected for changes in the
+    /// machine's speed.
     pub lowest_minute_share: f64,
 }
 
@@ -60,7 +62,7 @@ struct PeriodThroughput {
 
 impl PeriodThroughput {
     fn from_timeline(timeline: &[SecondMetrics], samples: &[ProcessSample], seconds: Range<usize>) -> Option<Self> {
-        // a sample is taken just after its second has begun
+        // Allow half a second of slack, because each sample is taken slightly after a whole second.
         let cpu_at =
             |second: usize| Some(samples.iter().rfind(|it| it.seconds < usize_to_f64(second) + 0.5)?.cpu_seconds);
         let cpu = cpu_at(seconds.end)? - cpu_at(seconds.start)?;

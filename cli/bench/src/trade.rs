@@ -26,7 +26,7 @@ use crate::signers::{Algorithm, set_policies};
 
 use trade_context::{RETRY_TIMEOUT, TradeContext, TradingPair};
 
-/// How much of its own asset each party starts with.
+/// The quantity that is issued to each party before trading: cash for one side of a pair, and bonds for the other.
 const INITIAL_BALANCE: i128 = 1_000_000_000_000;
 /// The number of outputs in each transaction that issues the initial balances.
 const OUTPUTS_PER_ISSUANCE: usize = 200;
@@ -36,20 +36,21 @@ const PROBLEMS_MAX: usize = 20;
 /// The number of transactions that a settlement takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SettlementSteps {
-    /// Both parties sign one transaction. They are in one process, so exchanging the signatures takes no time.
+    /// A settlement takes one transaction, which both parties sign. Exchanging the signatures takes no time, because
+    /// both parties run in one process.
     One,
     /// The proposer locks its payment in one transaction, and the counterparty settles in a second.
     Two,
 }
 
-/// The options of the workload.
+/// The options of the trading workload, in which pairs of parties swap two assets.
 #[derive(Debug, Clone)]
 pub struct TradeOptions {
-    /// How many pairs trade at the same time, which is the number of open settlements.
+    /// The number of pairs of parties that trade concurrently, which limits the number of settlements in flight.
     pub pairs: usize,
     /// Whether each settlement takes one transaction or two.
     pub steps: SettlementSteps,
-    /// Settlements per transaction.
+    /// The number of settlements that are combined in one transaction.
     pub settlements_per_transaction: usize,
     /// Whether the same party takes part in every settlement.
     pub has_hot_party: bool,
@@ -59,10 +60,10 @@ pub struct TradeOptions {
     pub run_id: u64,
 }
 
-/// Why a workload cannot continue.
+/// An error that stops the trading workload.
 #[derive(Debug, thiserror::Error)]
 pub enum TradeFault {
-    /// No node accepted a transaction, so nothing happened.
+    /// No node accepted the transaction, so it had no effect.
     #[error("no node accepted the transaction: {0}")]
     Refused(Problem),
     /// No node responded.
@@ -79,7 +80,7 @@ pub enum TradeFault {
     NotCommitted(&'static str, String),
 }
 
-/// The parties of a run, with assets and ready to trade.
+/// The funded pairs of parties that trade during a benchmark run.
 #[derive(Debug)]
 pub struct Market {
     options: TradeOptions,
@@ -87,7 +88,7 @@ pub struct Market {
     assets: Vec<(AssetType, Quantity)>,
 }
 
-/// The result of a run.
+/// The results of the trading workload, which the report and the final audit use.
 #[derive(Debug)]
 pub struct TradingSummary {
     /// All transactions that were acknowledged as committed, including those that issued assets.
@@ -96,7 +97,7 @@ pub struct TradingSummary {
     pub supply: Vec<(AssetType, Quantity)>,
     /// The number of transactions whose outcome is still unknown.
     pub unknown_outcomes: u64,
-    /// The errors that stopped individual pairs.
+    /// The errors that made individual pairs of parties stop trading.
     pub problems: Vec<String>,
     /// How long the run took.
     pub elapsed: Duration,
@@ -114,7 +115,7 @@ impl TradeFault {
 }
 
 impl Market {
-    /// Issues two assets to all parties.
+    /// Creates the pairs of trading parties, and issues their initial cash and bonds.
     ///
     /// # Errors
     /// If the ledger does not accept the transactions.
@@ -161,7 +162,7 @@ impl Market {
         Ok(Self { options, pairs, assets: assets.map(|asset| (asset, supply)).to_vec() })
     }
 
-    /// The trading parties, pair by pair.
+    /// Returns all trading parties, with the two parties of each pair next to each other.
     pub fn parties(&self) -> Vec<Party> {
         self.pairs.iter().flat_map(|pair| &pair.sides).map(|side| side.key.party()).collect()
     }
@@ -214,7 +215,7 @@ impl Market {
         summary.finish(begin, &trade_contexts)
     }
 
-    /// Creates one context per connection, and an empty summary.
+    /// Creates a [`TradeContext`] for each client connection, and an empty summary for the results.
     fn trade_contexts(&self, connections: &[Client], meter: &Arc<Meter>) -> (Vec<Arc<TradeContext>>, TradingSummary) {
         let unknown_outcomes = Arc::new(AtomicU64::new(0));
         let trade_context = |client: &Client| {

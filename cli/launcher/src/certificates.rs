@@ -16,7 +16,7 @@ pub(crate) struct Certificates {
     pub(crate) identity: TlsIdentity,
 }
 
-/// Validity of a local cluster's certificates. Each start issues new ones.
+/// The validity period of a local cluster's certificates, which are reissued whenever the cluster starts.
 const VALIDITY: Duration = Duration::from_secs(365 * 86_400);
 /// The subdirectory for the certificates.
 const SUBDIRECTORY: &str = "tls";
@@ -26,7 +26,7 @@ impl Certificates {
         let directory = directory.join(SUBDIRECTORY);
         let authority = Authority::open_or_create(&directory)?;
         let operator = authority.issue(Role::Operator, &[], VALIDITY, &directory, "operator")?;
-        // This certificate is for the user's client applications.
+        // Issue a certificate for the user's client applications.
         authority.issue(Role::Client, &[], VALIDITY, &directory, "client")?;
         let identity = TlsIdentity::calling(operator.files.clone())?;
         Ok(Self { authority, operator, identity })
@@ -41,7 +41,7 @@ impl Certificates {
     }
 }
 
-/// The command line flags for certificate files.
+/// Returns the command line flags that pass these certificate files to a process.
 #[must_use]
 pub fn tls_flags(files: &Files) -> Vec<String> {
     let key_pair = files.own.as_ref();

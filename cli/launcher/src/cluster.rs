@@ -31,7 +31,8 @@ pub use desk::LocalDesk;
 /// How long the cluster may take to become ready.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A running cluster. Dropping it kills all processes, and removes a temporary directory.
+/// A running cluster of local processes. Dropping it kills all processes, and removes the cluster's directory if that
+/// is temporary.
 #[derive(Debug)]
 pub struct LocalCluster {
     directory: PathBuf,
@@ -44,7 +45,8 @@ pub struct LocalCluster {
     prover_keys: Vec<Party>,
     certificates: Option<Certificates>,
     ports: ReservedPorts,
-    /// The relay that emulates the network between sites, if the cluster has several.
+    /// The proxy that emulates a wide-area network between the cluster's sites. `None` if the cluster has only one
+    /// site.
     relay: Option<Relay>,
     quotas: Vec<CpuQuota>,
 }
@@ -66,8 +68,8 @@ impl LocalCluster {
         Self::launch(options, extra, None).await
     }
 
-    /// Starts a cluster across emulated sites, if the topology has any. Clients, provers and the desk are then at the first site, and
-    /// node 1 is the preferred leader.
+    /// Starts a cluster whose processes are spread over the emulated network sites in `topology`. If there are sites,
+    /// clients, provers and the desk run at the first site, and node 1 is the preferred leader.
     ///
     /// # Errors
     /// Fails in the same cases as [`Self::start`].
@@ -156,7 +158,8 @@ impl LocalCluster {
         Access { addresses: self.endpoints(), tls }
     }
 
-    /// The TLS flags for operators' commands, and those for clients.
+    /// Returns the shell-quoted TLS flags for operator commands and for client commands, or `None` if the cluster does
+    /// not use TLS.
     pub fn tls_flags(&self) -> Option<(String, String)> {
         let certificates = self.certificates.as_ref()?;
         let trust_only = Files { own: None, ..certificates.operator.files.clone() };
@@ -301,7 +304,7 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// Stops all processes gracefully, and removes a temporary directory.
+    /// Stops all processes gracefully, and removes the cluster's directory if that is temporary.
     ///
     /// # Errors
     /// If the directory cannot be removed.
@@ -341,7 +344,7 @@ impl Drop for LocalCluster {
     fn drop(&mut self) {
         for process in self.nodes.iter_mut().chain(&mut self.validators).chain(&mut self.provers).chain(&mut self.desk)
         {
-            // dropping a child kills it
+            // Kill the child process by dropping its handle.
             drop(process.child.take());
         }
         if let Err(fault) = self.remove_temporary() {

@@ -9,7 +9,8 @@ pub struct LocalOptions {
     pub nodes: usize,
     /// Number of validator processes.
     pub validators: usize,
-    /// Number of prover processes. Each one proves every batch, and one is enough for a batch to count as attested.
+    /// The number of prover processes. Every prover proves every batch, and a batch counts as attested once any prover
+    /// has proved it.
     pub provers: usize,
     /// The ledger's name.
     pub name: String,
@@ -18,15 +19,16 @@ pub struct LocalOptions {
     /// Whether to use the default ports of the Compose files if they are free. Commands then find the cluster without
     /// flags, and a restart uses the same addresses.
     pub prefers_default_ports: bool,
-    /// The directory for data and logs; `None` means a temporary one, which is removed at the end.
+    /// The directory for data and logs. If `None`, a temporary directory is used, and is removed when the cluster
+    /// stops.
     pub directory: Option<PathBuf>,
 }
 
-/// Additional arguments for all processes of a kind.
+/// Additional command line arguments for the nodes and validators of a local cluster.
 #[derive(Debug, Clone, Default)]
 pub struct ExtraArguments {
-    /// Arguments for nodes.
+    /// Additional command line arguments for every node.
     pub nodes: Vec<String>,
-    /// Arguments for validators.
+    /// Additional command line arguments for every validator.
     pub validators: Vec<String>,
 }

@@ -1,4 +1,4 @@
-//! Chooses the ports of the processes, and reserves them against other local clusters.
+//! Chooses the ports of a local cluster's processes, and reserves them so that no other local cluster uses them.
 //!
 //! A TCP port is unbound from the time it is chosen until a child process listens on it, and again while that process
 //! restarts. The launcher therefore binds the UDP port of the same number as a lock. The lock does not affect the
@@ -17,7 +17,7 @@ use crate::options::LocalOptions;
 /// The range from which random ports are chosen. It is below the ephemeral port range, so that no outgoing connection
 /// takes the port of a stopped process.
 const RANDOM_PORT_RANGE: Range<u16> = 18_000..32_000;
-/// How many ports are tried before the start fails.
+/// The maximum number of random ports to try when looking for a free port.
 const PORT_TRIES_MAX: usize = 10_000;
 
 /// The ports of one cluster. No other cluster chooses them until this value is dropped.
@@ -54,8 +54,8 @@ impl ReservedPorts {
     }
 }
 
-/// The ports of the Compose files: 7401 and 7481 for the first node, 7501 and 7581 for the first validator, 7681 for the first
-/// prover.
+/// Returns the default ports, which match the Docker Compose files: 7401 and 7481 for the first node, 7501 and 7581 for
+/// the first validator, and 7681 for the first prover.
 pub(crate) fn default_ports(options: &LocalOptions) -> Option<Vec<u16>> {
     let ports_for_role = |count: usize, first: &'static [u16]| {
         (0..count).flat_map(move |index| first.iter().map(move |port| (index, *port)))
@@ -67,8 +67,8 @@ pub(crate) fn default_ports(options: &LocalOptions) -> Option<Vec<u16>> {
     processes.map(|(index, first)| u16::try_from(index).ok()?.checked_add(first)).collect()
 }
 
-/// Locks a port by binding its UDP counterpart, then checks that the TCP port is free. The lock comes first, because
-/// probing another cluster's TCP port could make that cluster's `bind` fail.
+/// Reserves a TCP port by binding the UDP port of the same number as a lock, then checks that the TCP port is free. The
+/// lock comes first, because probing another cluster's TCP port could make that cluster's `bind` fail.
 fn lock_port(port: u16) -> std::io::Result<UdpSocket> {
     let lock = UdpSocket::bind((Ipv4Addr::LOCALHOST, port))?;
     TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;

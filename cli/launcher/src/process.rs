@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use crate::fault::{LocalFault, io_fault};
 
-/// How long a process may take to stop when asked to.
+/// How long a child process may take to shut down gracefully before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A child process, with everything that is needed to restart it.

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use crate::fault::LocalFault;
 
 const CGROUP_MOUNT: &str = "/sys/fs/cgroup";
-/// The cgroup CPU period. A process that exhausts its quota pauses for the rest of the period, so with the kernel's
-/// default of 100 ms, every network hop of a bundle could take that long.
+/// The cgroup CPU period, in microseconds. A process that exhausts its quota pauses for the rest of the period, so the
+/// kernel's default of 100 ms would add up to 100 ms to every network hop.
 const PERIOD_MICROS: u32 = 20_000;
 
 /// A cgroup that limits one process. Drop it after the process has exited, or the empty cgroup remains.

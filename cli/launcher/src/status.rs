@@ -8,7 +8,7 @@ use proto::wire::admin_client::AdminClient;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 
-/// The state of a validator that a node can use.
+/// The `state` value of a healthy validator in a node's status.
 pub(crate) const HEALTHY: &str = "healthy";
 
 /// The status of one node.
@@ -30,7 +30,7 @@ pub async fn fetch_statuses(nodes: &Access) -> Vec<NodeView> {
     futures::future::join_all(requests).await
 }
 
-/// The number of healthy validators, as seen by the node that finds the most.
+/// Returns the highest number of healthy validators that any node reports.
 pub async fn healthy_validators(nodes: &Access) -> u64 {
     let views = fetch_statuses(nodes).await;
     let sets = views.iter().filter_map(|view| view.status.as_ref()?.validators.as_ref());

@@ -146,12 +146,13 @@ enum AdminCommand {
     },
     Backup(backup::BackupArguments),
     Reapply(reapply::ReapplyArguments),
-    /// Open a cluster that a restore holds closed. Safe to repeat
+    /// Let a restored cluster accept transactions again. Safe to repeat
     ///
-    /// Run `admin reapply` first: a key whose revocation is still missing becomes usable, and the cluster CANNOT BE
-    /// CLOSED AGAIN. Parties with known lost changes stay blocked until those changes have committed.
+    /// Run `admin reapply` first, or keys that were revoked after the restore point become usable again. The cluster
+    /// CANNOT BE CLOSED AGAIN. Parties with known lost policy changes stay blocked until those changes have committed.
     Resume {
-        /// Also unblock this party with its current keys, without waiting for its lost changes; repeat for several
+        /// Also unblock this party with its current keys, without waiting for the policy changes that the restore lost;
+        /// repeat for several
         #[arg(long, value_name = "PARTY")]
         unblock: Vec<Party>,
     },
@@ -162,7 +163,7 @@ enum AdminCommand {
     RemoveValidator(PublicKeys),
     /// Set how many validators must certify each bundle
     RequireCertificates {
-        /// From 1 to the number of validators
+        /// Required number of certificates, from 1 to the number of validators
         #[arg(value_parser = clap::value_parser!(u16).range(1..))]
         count: u16,
         #[command(flatten)]
@@ -174,7 +175,7 @@ enum AdminCommand {
     RemoveProver(PublicKeys),
     /// Set how many provers must prove a batch from the same evidence before it counts as attested
     RequireProvers {
-        /// From 1 to the number of provers
+        /// Required number of provers, from 1 to the number of registered provers
         #[arg(value_parser = clap::value_parser!(u16).range(1..))]
         count: u16,
         #[command(flatten)]
@@ -339,14 +340,14 @@ fn make_required(argument: clap::Arg) -> clap::Arg {
     argument.required(true)
 }
 
-/// Pause between two attempts of a change.
+/// The pause before a failed admin request is retried.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum PruningPolicy {
-    /// Stop waiting, which takes effect immediately
+    /// Allow pruning of unattested or unarchived batches, with immediate effect
     Allow,
-    /// Retain these batches beyond the retention period
+    /// Retain unattested or unarchived batches beyond the retention period
     Deny,
 }
 
@@ -438,8 +439,8 @@ impl PublicKeys {
 }
 
 impl AdminCommand {
-    /// Returns the command's `--prepare` options and its edit to the governed settings, or `None` if the command
-    /// changes no governed setting.
+    /// Returns the command's `--prepare` options and the settings edit that governors would have to sign. Returns
+    /// `None` if the command changes no setting that governors control.
     fn settings_edit(&self) -> Result<Option<(&PrepareOptions, SettingsEdit)>, Problem> {
         use SettingsEdit as Edit;
         let admit = |node: &u64, address: &String, key: &Option<Party>, replaces| Edit::AdmitNode {
@@ -580,8 +581,8 @@ fn failure_with_remedy(problem: Problem) -> AdminFailure {
 
 impl From<Problem> for AdminFailure {
     fn from(problem: Problem) -> Self {
-        // These refusals share their released error code with unsafe membership changes, but the advice for that code
-        // does not apply.
+        // Omit the error catalogue's generic advice if the message already states a remedy. These errors reuse the code
+        // `MembershipUnsafe`, whose advice about membership changes would be misleading.
         let has_own_remedy =
             ["--prepare", "needs TLS", "waits for provers"].iter().any(|remedy| problem.message.contains(remedy));
         if problem.kind == ProblemKind::MembershipUnsafe && has_own_remedy {
@@ -631,7 +632,7 @@ async fn execute(endpoints: &Endpoints, command: AdminCommand) -> Result<Command
         AdminCommand::AddLearner { node, address, .. } => add_learner(endpoints, node, &address).await,
         AdminCommand::Promote(MemberArguments { node, .. }) => promote(endpoints, node).await,
         AdminCommand::Join { node, address, patience, .. } => {
-            // other problems, such as a wrong address, are reported at once
+            // Retry only while there is no leader. Other errors, such as a wrong address, are reported immediately.
             let is_electing = |problem: &Problem| problem.kind == ProblemKind::NoLeader;
             let added =
                 with_retries(patience, is_electing, async || add_learner(endpoints, node, &address).await).await?;

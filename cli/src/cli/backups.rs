@@ -89,8 +89,8 @@ pub(super) struct BackupsRunArguments {
     /// Retention period: how far back a restore can go. Older backups are deleted [default: nothing is deleted]
     #[arg(long, env = "SERIATIM_BACKUP_KEEP", value_name = "TIME", value_parser = parse_retention)]
     keep: Option<Duration>,
-    /// How long to keep the log of batches and attestations: `forever`, or a period. This makes the repository the ledger's
-    /// archive, and is remembered by the repository [default: the log expires with the snapshots]
+    /// How long to keep the log of batches and attestations: `forever`, or a period. This makes the repository the
+    /// ledger's archive. The setting is stored in the repository [default: the log expires with the snapshots]
     #[arg(long, env = "SERIATIM_BACKUP_KEEP_LOG", value_name = "TIME", value_parser = parse_log_retention)]
     keep_log: Option<LogRetention>,
     /// Copy the earlier log from this repository: the one that the ledger was restored from, or one that is being replaced
@@ -165,7 +165,8 @@ impl ArchiveSource {
     }
 }
 
-/// Reduces an archive error to its message, because the error catalogue's advice applies only to nodes.
+/// Converts an archive read error to a plain message, so that the CLI does not print the error code's standard advice,
+/// which applies only to nodes.
 pub(super) fn archive_error(fault: anyhow::Error) -> anyhow::Error {
     let is_archive_problem =
         |it: &&Problem| matches!(it.kind, ProblemKind::StorageFailed | ProblemKind::PositionUnavailable);
@@ -193,11 +194,12 @@ pub(super) struct RecoveryArguments {
 }
 
 impl RecoveryArguments {
-    /// Opens a plain backup, or opens and pins the selected snapshot of a repository.
+    /// Opens the backup at `path`, which is a backup directory or a repository. For a repository, the returned pin
+    /// protects the selected snapshot from deletion.
     pub(super) async fn open(&self, path: &Path) -> Result<(Backup, SnapshotPin), BackupFault> {
         let location = path.to_string_lossy();
-        // Do not mistake an unrelated directory for an incomplete backup, because that error advises deleting the
-        // directory.
+        // Check whether the directory holds unrelated files. It must not then be reported as an incomplete backup,
+        // because that error advises deleting the directory.
         let has_other_files = !path.join(MANIFEST_FILE).exists()
             && !path.join(FILES_DIRECTORY).exists()
             && path.read_dir().is_ok_and(|mut entries| entries.next().is_some());
@@ -245,8 +247,8 @@ pub(super) async fn run(command: BackupsCommand) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Runs the backup job. The writer claim is stored in `claim`, so that the caller can release it even after an error or
-/// cancellation.
+/// Runs the backup job. Stores the repository's writer lease in `lease_slot`, so that the caller can release the lease
+/// even after an error or cancellation.
 async fn back_up(arguments: BackupsRunArguments, claim: &OnceLock<WriterClaim>) -> anyhow::Result<ExitCode> {
     let BackupsRunArguments {
         place: repository_arguments,
@@ -290,7 +292,8 @@ async fn back_up(arguments: BackupsRunArguments, claim: &OnceLock<WriterClaim>) 
         BackupPlan { snapshot_interval: every, log_interval: log_every, retention: keep, log_retention: keep_log };
     let job = BackupJob::new(repository.clone(), nodes, Arc::new(SystemClock), plan);
     let mut acquired = WriterClaim::acquire(repository.clone()).await;
-    // Full storage may refuse even the claim. No other writer is running, because that is checked first.
+    // If the storage is too full to store the writer lease, free some space and retry. This is safe because `acquire`
+    // has already checked that no other writer is running.
     if acquired.as_ref().is_err_and(RepositoryFault::is_full) {
         job.free_space().await.map_err(to_error)?;
         acquired = WriterClaim::acquire(repository.clone()).await;
@@ -302,7 +305,7 @@ async fn back_up(arguments: BackupsRunArguments, claim: &OnceLock<WriterClaim>) 
         let server = HttpServer::serve(http_listen, routes, None).await?;
         tracing::info!(repository = repository_arguments.repository, encrypted = repository_arguments.key_file.is_some(), http = %server.address(), "backing up");
         let reporter = Reporter { access, metrics: job.metrics(), contents: job.contents(), health: Some(health) };
-        // Both futures run until the job fails, and both are safe to cancel.
+        // Run the backup job and its status reporter until the job fails. Both futures are cancel-safe.
         let Err(fault) = tokio::select! {
             result = job.run() => result,
             never = reporter.run() => match never {},
@@ -405,7 +408,8 @@ async fn list(repository_arguments: &RepositoryArguments) -> Result<(), Reposito
         };
         let missing_text = if missing.is_empty() { String::new() } else { format!("; it lacks {missing}") };
         let line = format!("log: {log}, kept {retention_text}{missing_text}");
-        // Unless the repository is an archive, keep this line off standard output, because scripts may count the lines.
+        // Print the log summary to standard error unless the repository is an archive, because scripts may count the
+        // lines of standard output.
         if contents.is_archive {
             println!("{line}")
         } else {
@@ -435,7 +439,7 @@ pub(super) fn restore_line(restore: &ArchivedRestore) -> String {
     format!("restored: to batch {batch}, which discarded {archived}any batches that had not been archived")
 }
 
-/// Converts a fault to the error of a command. With `--json`, also prints it as JSON to standard output.
+/// Converts a backup error into a CLI error. With `--json`, also prints the error as JSON to standard output.
 pub(crate) fn backup_error(fault: BackupFault, as_json: bool) -> anyhow::Error {
     if as_json {
         println!("{:#}", json!({ "fault": fault.name(), "message": fault.to_string() }));

@@ -29,7 +29,7 @@ pub struct ReportArguments {
 }
 
 impl ReportArguments {
-    /// Writes the requested files.
+    /// Writes the benchmark report to the JSON and HTML files given on the command line.
     pub fn write(&self, json: &str, render_html: impl FnOnce() -> String) -> anyhow::Result<()> {
         let default_html_path = || self.report.as_ref().map(|report| report.with_extension("html"));
         if let Some(file) = self.html.clone().or_else(default_html_path) {
@@ -43,16 +43,16 @@ impl ReportArguments {
     }
 }
 
-/// Measures a cluster, or single steps.
+/// Benchmarks a whole cluster or individual operations.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum BenchCommand {
     /// Measure settlements between many pairs of parties, in a closed loop or at a fixed rate
     Load(Box<load::LoadArguments>),
     /// Measure rate and latency against offered load, nodes and validators
     Scale(HarnessArguments),
-    /// Measure every contention strategy, under the cost model of a slow ledger or at this ledger's own speed
+    /// Measure every contention strategy, either with a slow ledger's simulated costs or at this ledger's own speed
     Strategies(HarnessArguments),
-    /// Measure parallel batches: throughput up to the proof, scaling, latency and dependency analysis
+    /// Measure parallel batches: throughput including proving, scaling, latency and dependency analysis
     Synchrony(HarnessArguments),
     /// Measure a large ledger under sustained load, including restarts, adding a node, a backup and pruning
     Endurance(HarnessArguments),
@@ -63,12 +63,12 @@ pub(crate) enum BenchCommand {
     Prove(HarnessArguments),
     /// Run microbenchmarks: encode, decode, verify, apply, commitments, flush
     Micro(HarnessArguments),
-    /// Print the ports through which sites 2 and 3 reach a server, as JSON, and relay them until stopped
+    /// Relay traffic from emulated network sites 2 and 3 to a server until stopped, and print the relay ports as JSON
     #[command(hide = true)]
     Relay(relay::RelayArguments),
 }
 
-/// Warns on standard error if this binary is the quick build, which is too slow for benchmarks.
+/// Warns on standard error if this binary is a debug build, which is too slow for benchmarks.
 pub fn warn_of_quick_build() {
     if bench::IS_QUICK_BUILD {
         eprintln!("{}", bench::QUICK_BUILD_NOTE);

@@ -31,7 +31,7 @@ impl CompletionsArguments {
 
 pub(crate) fn run(arguments: &CompletionsArguments) -> anyhow::Result<ExitCode> {
     if harness::is_installed() {
-        // Delegate to the test harness, which also knows the options of its own commands.
+        // Let the test harness binary generate the script, so that the completions include the options of its commands.
         return harness::exec_harness();
     }
     arguments.print(command_tree());

@@ -159,7 +159,7 @@ async fn demonstrate(arguments: &DemoArguments) -> anyhow::Result<(LocalCluster,
     Ok((cluster, trust, report))
 }
 
-/// Suggests commands to try next, with the binary's path as the user typed it.
+/// Prints commands that the user can try after the demo, using the path with which this binary was invoked.
 fn print_next_steps() {
     let binary = std::env::args().next().unwrap_or_else(|| launcher::binaries::PRODUCT_BINARY.to_owned());
     super::bench::warn_of_quick_build();
@@ -206,7 +206,7 @@ async fn trade_through_crash(
     Ok((trading.await?, faults))
 }
 
-/// Adds the audit of the end state to the report.
+/// Audits the ledger's final state against every node's history, and adds the results to `report`.
 async fn audit_end_state(cluster: &LocalCluster, summary: &TradingSummary, report: &mut Report) -> anyhow::Result<()> {
     report.unknown = summary.unknown_outcomes;
     report.problems.extend(summary.problems.iter().cloned());
@@ -219,7 +219,7 @@ async fn audit_end_state(cluster: &LocalCluster, summary: &TradingSummary, repor
     Ok(())
 }
 
-/// One client per node, which talks to that node only.
+/// Creates one client per node, each connected only to that node.
 ///
 /// # Errors
 /// If an address is invalid.

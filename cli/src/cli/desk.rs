@@ -1,4 +1,4 @@
-//! `seriatim desk`.
+//! `seriatim desk`: configures and runs a desk.
 
 mod backup;
 mod marker_secret;
@@ -76,7 +76,7 @@ enum DeskCommand {
 }
 
 service::settings! {
-    /// Settings of a desk, as far as they are given.
+    /// A desk's settings from flags, environment variables or a file, before defaults are applied.
     DeskSettings {
         /// The ledger's name. Nodes of other ledgers are ignored [default: the name that all nodes report]
         #[arg(long, env = "SERIATIM_CLUSTER", value_name = "NAME")]
@@ -196,7 +196,8 @@ impl TryFrom<DeskSettings> for DeskConfig {
     }
 }
 
-/// The items of `--asset-strategies`. A comma between `@` and `=` belongs to the issuer's name.
+/// Splits the value of `--asset-strategies` at commas. A comma between `@` and `=` is part of an issuer's name, not a
+/// separator.
 fn split_asset_strategies(list: &str) -> Vec<&str> {
     let mut is_in_name = false;
     let ends_item = move |character: char| {

@@ -33,7 +33,8 @@ use super::{progress, random_run_id, view};
 
 /// How long the desk or a prover may take to catch up with an existing ledger.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long the final verification waits for a leader: enough for several elections.
+/// How long `seriatim dev` waits for a leader before it verifies the proofs at shutdown. The timeout allows for several
+/// elections.
 const MAJORITY_TIMEOUT: Duration = Duration::from_secs(20);
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -120,7 +121,8 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
         started = LocalCluster::start_across_sites(&options, &arguments.topology) => started?,
         _signal = &mut stop_signal => return Ok(ExitCode::from(EXIT_INTERRUPTED)),
     };
-    // A ledger in a persistent data directory may already be private from an earlier run.
+    // Obtain an auditor's TLS flags if privacy was requested, or if the ledger is already private from an earlier run
+    // in the same data directory.
     let auditor = match arguments.private || (options.tls && cluster.client()?.is_private().await?) {
         true => Some(cluster.make_private().await?),
         false => None,
@@ -172,7 +174,8 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
         if let Some(desk) = &desk {
             footer = format!("open {}\n", desk.web_ui_url);
         }
-        // In a terminal, the web UI's URL is instead drawn as the last line, below the cluster view.
+        // Without a terminal, print the web UI's URL now. In a terminal, the cluster view draws the URL as its last
+        // line.
         if !(std::io::stdout().is_terminal() && std::io::stderr().is_terminal()) {
             print!("{}", std::mem::take(&mut footer));
         }
@@ -230,7 +233,8 @@ async fn wait_for_desk_and_provers(cluster: &LocalCluster, desk: Option<&LocalDe
     }
 }
 
-/// Polls the readiness probe of a process that already listens. On a busy machine, its first connections can fail.
+/// Polls a process's readiness probe until it succeeds. Failed connections, which can occur on a busy machine, are
+/// retried as long as the process is still listening.
 async fn wait_until_ready(trust: ServerTrust<'_>, role: &str, address: &str) -> anyhow::Result<()> {
     let (started, mut has_reported) = (Instant::now(), false);
     loop {
@@ -254,7 +258,7 @@ async fn is_connection_refused(address: &str) -> bool {
     TcpStream::connect(address).await.is_err_and(|fault| fault.kind() == ErrorKind::ConnectionRefused)
 }
 
-/// Verifies every attestation from the evidence.
+/// Verifies the provers' attestations by replaying the ledger's batches.
 async fn verify_proofs(cluster: &LocalCluster) -> anyhow::Result<()> {
     if cluster.prover_keys().is_empty() {
         return Ok(());
@@ -284,8 +288,8 @@ async fn verify_proofs(cluster: &LocalCluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the newest prover checkpoint from which verification can start, or `None` if the ledger still has its first
-/// batch.
+/// Returns the newest prover checkpoint from which verification can start. Returns `None` if no batch has been pruned,
+/// so that no checkpoint is needed.
 async fn starting_checkpoint(cluster: &LocalCluster, client: &Client) -> anyhow::Result<Option<Replay>> {
     let earliest = match client.evidence(1).await {
         Err(problem) if problem.kind == ProblemKind::PositionUnavailable => problem.earliest_batch.unwrap_or_default(),
@@ -309,7 +313,7 @@ async fn starting_checkpoint(cluster: &LocalCluster, client: &Client) -> anyhow:
     )
 }
 
-/// The keys that sign heads. Offline verification has to trust them.
+/// Fetches the voting nodes' public keys, which offline verification needs to check signed heads.
 async fn node_keys(cluster: &LocalCluster) -> anyhow::Result<Vec<Party>> {
     let members = cluster.client()?.fetch_cluster().await?.members;
     Ok(members.into_iter().filter(|member| member.voter).filter_map(|member| member.key).collect())

@@ -1,4 +1,4 @@
-//! `seriatim doctor`: the checklist that a cluster has to pass before it holds value.
+//! `seriatim doctor`: checks that a cluster is ready for production.
 //!
 //! ```text
 //! one node ─► ClusterState (health conditions, backup and prover reports, governance) ─┬─► one Outcome for each Check
@@ -76,7 +76,7 @@ pub(super) async fn run(arguments: DoctorArguments) -> anyhow::Result<ExitCode> 
     run_checks_with_key(&endpoints, directory.as_ref(), offline_key, &accept, timeout, json).await
 }
 
-/// Runs the checks until they pass or the time is up, and prints the checklist.
+/// Repeats the production readiness checks until they pass or `timeout` expires, then prints the results.
 pub(super) async fn run_checks(
     endpoints: &Endpoints,
     directory: Option<&DeploymentDirectory>,
@@ -105,7 +105,8 @@ async fn run_checks_with_key(
     let mut reader = RepositoryReader::new(directory);
     let (started, mut last_reason) = (Instant::now(), String::new());
     let checklist = loop {
-        // Read the cluster first, so that the repository listing includes every batch that the nodes report as stored.
+        // Read the cluster's state before listing the backup repository, so that the listing includes every batch that
+        // the nodes report as backed up.
         let state = ClusterState::read(endpoints).await;
         let repository = reader.read().await;
         let checklist = state.map(|state| {
@@ -178,7 +179,7 @@ impl Checklist {
         Self(<Check as clap::ValueEnum>::value_variants().iter().map(run_check).collect())
     }
 
-    /// The names of the checks with findings that are not accepted.
+    /// Returns the names of the checks that found a problem that the operator has not accepted.
     fn failed_checks(&self) -> Vec<String> {
         self.0.iter().filter(|(_, verdict, _)| *verdict == Verdict::Failed).map(|(check, ..)| check.name()).collect()
     }

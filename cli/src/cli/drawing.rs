@@ -1,5 +1,5 @@
-//! Draws a dependency graph: each column is a level, and each group of connected transactions a component. Transactions without
-//! conflicts are counted, not drawn.
+//! Draws a batch's transaction dependency graph as SVG. Each connected component is drawn separately, with one column
+//! per dependency depth. Transactions without conflicts are counted but not drawn.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -12,11 +12,11 @@ const ROW_HEIGHT: usize = 34;
 const MARGIN: usize = 24;
 const HEADER_HEIGHT: usize = 92;
 const NODE_RADIUS: usize = 11;
-/// Width of the legend.
+/// The width of the drawing's legend, in pixels.
 const LEGEND_WIDTH: usize = 760;
 /// The maximum number of connected components to draw. Further components are only counted.
 const COMPONENTS_MAX: usize = 60;
-/// Width at which the next component starts a new row.
+/// The width in pixels beyond which the next connected component wraps to a new row.
 const WRAP_WIDTH: usize = 1_200;
 
 const TEXT_COLOR: &str = "#424a53";
@@ -78,7 +78,7 @@ pub fn render_svg(name: &str, graph: &Graph) -> String {
     text
 }
 
-/// The number of columns and rows that a component takes.
+/// Returns the number of columns and rows that a connected component occupies in the drawing.
 fn extent(graph: &Graph, members: &[usize]) -> (usize, usize) {
     let mut rows: BTreeMap<usize, usize> = BTreeMap::new();
     for node in members.iter().filter_map(|index| graph.nodes.get(*index)) {
@@ -174,7 +174,8 @@ fn draw_transaction(text: &mut String, node: &GraphNode, position: &Coordinates,
         (Some(reason), None) => format!("{}: {reason}", node.transaction),
         (None, _) => node.transaction.to_string(),
     };
-    // the last digits are enough to distinguish the transactions of a batch
+    // Label the transaction with the last four digits of its log position, which are enough to identify it within a
+    // batch.
     let label = node.sequence.get() % 10_000;
     push(
         text,
@@ -211,8 +212,8 @@ mod tests {
         TransactionId::from_bytes([u8::try_from(number).unwrap(); 32])
     }
 
-    /// Builds a sample graph with two chains that merge, two rejected double spends, a transaction that references a
-    /// grant, a separate pair, and two transactions without conflicts.
+    /// Builds a sample dependency graph. It contains two chains that merge, two rejected double spends, a transaction
+    /// that references a grant, two transactions that conflict only with each other, and two without conflicts.
     fn contended_graph() -> Graph {
         let levels = [0, 1, 2, 0, 1, 3, 1, 1, 0, 0, 1, 0, 0];
         let components = [0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1, 2, 3];
@@ -256,7 +257,8 @@ mod tests {
         assert_eq!(text.matches("<title>").count(), 11);
         assert!(text.contains("2 transactions without conflicts"));
         assert_eq!(text.matches("InputSpent, lost to").count(), 2);
-        // Expect three paths in the legend, one per conflict, and three that mark the critical path.
+        // Expect three SVG paths for the legend, one for each of the 11 conflicts, and three that highlight the
+        // critical path.
         assert_eq!(text.matches("<path").count(), 3 + 11 + 3);
     }
 

@@ -33,10 +33,10 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
 /// The HTTP/2 keep-alive interval and timeout. A node that is silent for twice this time during a request is considered
 /// dead.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
-/// HTTP/2 window: how much a node may send before the command has read it. It allows about 900 MB/s at a round trip of 70 ms.
+/// The HTTP/2 flow control window, which allows about 900 MB/s at a round-trip time of 70 ms.
 const WINDOW_BYTES: u32 = 64 * 1024 * 1024;
-/// The HTTP/2 window for readers that are limited to `SLOW_BYTES_PER_SECOND` or less. The large window would saturate
-/// their link for many seconds.
+/// The HTTP/2 flow control window for downloads that are limited to `SLOW_BYTES_PER_SECOND` or less. The default window
+/// would saturate such a slow link for many seconds.
 const SLOW_WINDOW_BYTES: u32 = 256 * 1024;
 const SLOW_BYTES_PER_SECOND: u64 = 2_500_000;
 
@@ -87,7 +87,8 @@ impl Interceptor for LedgerInterceptor {
     }
 }
 
-/// Endpoint options plus `--cluster`, for commands that use the ledger's name only to select nodes.
+/// The command line options for node endpoints, plus `--cluster`, which restricts a command to the nodes of the named
+/// ledger.
 #[derive(Debug, clap::Args)]
 pub(crate) struct NamedEndpoints {
     #[command(flatten)]
@@ -106,7 +107,7 @@ impl From<NamedEndpoints> for Endpoints {
     }
 }
 
-/// Which nodes to talk to.
+/// The node addresses and TLS options with which a command connects to a cluster.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Endpoints {
     /// Address of a node, as `host:port` or `https://host:port`. If repeated, the first node that responds is used. The
@@ -124,10 +125,11 @@ pub(crate) struct Endpoints {
     pub(crate) addresses: Vec<String>,
     #[command(flatten)]
     pub(crate) tls: TlsArgs,
-    /// The ledger that the command was told to use.
+    /// The expected ledger, from `--cluster` or the deployment directory. Nodes of other ledgers are skipped.
     #[arg(skip)]
     ledger: Option<ClusterId>,
-    /// Finds the ledger at the first request, and keeps all later ones to it.
+    /// The client that identifies which ledger each endpoint serves. The client is created on the first request and
+    /// then reused, so that all requests go to the same ledger.
     #[arg(skip)]
     surveyor: Arc<OnceLock<Client>>,
     #[arg(skip)]
@@ -149,7 +151,7 @@ pub struct TlsArgs {
 }
 
 impl TlsArgs {
-    /// The CA to trust, and the command's own certificate if there is one.
+    /// Loads the trusted CA certificate and the optional client certificate. Returns `None` if TLS is disabled.
     ///
     /// # Errors
     /// If a file is invalid, or a TLS option is used without another option that it requires.
@@ -214,7 +216,8 @@ impl Endpoints {
         (self.addresses != LOCAL_NODES).then_some(&self.addresses)
     }
 
-    /// Returns a copy of the endpoints whose HTTP/2 window suits a reader that is limited to `bytes_per_second`.
+    /// Returns a copy of these endpoints with the HTTP/2 flow control window sized for a download limited to
+    /// `bytes_per_second`.
     pub(crate) fn for_transfer_rate(&self, bytes_per_second: Option<u64>) -> Self {
         Self { is_slow: bytes_per_second.is_some_and(|rate| rate <= SLOW_BYTES_PER_SECOND), ..self.clone() }
     }
@@ -235,8 +238,8 @@ impl Endpoints {
         Ok(self.ledger.into_iter().fold(self.access()?.client(), ClientBuilder::ledger).contact(CONTACT_TIMEOUT))
     }
 
-    /// Sends a request to each of the ledger's nodes in order, until one succeeds or returns an error that no other
-    /// node could avoid. Retries briefly if the nodes are starting or unreachable.
+    /// Sends a request to the ledger's nodes one after another, stopping at the first success or non-retryable error.
+    /// Retries briefly if the nodes are starting or unreachable.
     pub(crate) async fn request<C: ServiceConnection, T, F>(&self, send: impl Fn(C) -> F) -> Result<T, Problem>
     where
         F: Future<Output = Result<Response<T>, Status>>,
@@ -278,7 +281,7 @@ impl Endpoints {
     }
 }
 
-/// How long to repeat a request that has failed at every node. A request that may have taken effect is never repeated.
+/// Returns how long to retry a request that failed at every node. Returns zero if the request may have taken effect.
 fn startup_time_limit(problems: &[Problem]) -> Duration {
     let is_starting = |problem: &Problem| problem.kind == ProblemKind::Starting;
     let is_down = |problem: &Problem| problem.kind == ProblemKind::Unreachable && LedgerMismatch::of(problem).is_none();
@@ -328,7 +331,8 @@ where
 {
     let client = connect(access, address, interceptor, is_slow).await?;
     match timeout(RESPONSE_TIMEOUT, send(client)).await {
-        // A status with a source comes from a connection failure, not from the node's response.
+        // Suggest `--tls-ca` if a plaintext connection failed. A gRPC status with an error source indicates a transport
+        // failure rather than a response from the node.
         Ok(Err(status)) if access.tls.is_none() && std::error::Error::source(&status).is_some() => {
             let problem = Problem::from(&status);
             Err(Problem { message: format!("{} (if {address} uses TLS, pass --tls-ca)", problem.message), ..problem })
@@ -356,7 +360,8 @@ fn with_window<const BYTES: u32>(endpoint: Endpoint) -> Endpoint {
         .initial_connection_window_size(2 * BYTES)
 }
 
-/// Converts a problem to the error of a command, with advice. With `--json`, also prints it as JSON to standard output.
+/// Converts an error response into a CLI error that includes advice. With `--json`, also prints the response as JSON to
+/// standard output.
 pub(crate) fn command_error(problem: &Problem, as_json: bool) -> anyhow::Error {
     if as_json {
         println!("{}", json::problem(problem));
@@ -365,8 +370,8 @@ pub(crate) fn command_error(problem: &Problem, as_json: bool) -> anyhow::Error {
     anyhow!("{problem}\n  What to do: {advice}")
 }
 
-/// Reports an unknown outcome as an unreachable endpoint. This is for read-only requests, which have no outcome to be
-/// uncertain about.
+/// Converts an `OutcomeUnknown` error into `Unreachable`. Use this for read-only requests, which cannot have changed
+/// the ledger.
 pub(crate) fn as_read_failure(problem: Problem) -> Problem {
     if problem.kind != ProblemKind::OutcomeUnknown {
         return problem;

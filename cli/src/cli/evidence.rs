@@ -14,7 +14,7 @@ use ledger::batch::BatchRecord;
 /// The first bytes of an evidence file.
 const MAGIC: &[u8; 20] = b"seriatim evidence 1\n";
 
-/// An evidence file that is being read.
+/// A reader for an evidence file, which holds the batch records saved by `seriatim verify ledger --save-evidence`.
 #[derive(Debug)]
 pub struct EvidenceFile(BufReader<File>);
 
@@ -60,7 +60,7 @@ impl EvidenceFile {
     }
 }
 
-/// An evidence file that is being written.
+/// A writer for an evidence file, which holds batch records for later offline verification.
 pub(crate) struct EvidenceWriter(BufWriter<File>);
 
 impl EvidenceWriter {
@@ -83,8 +83,8 @@ impl EvidenceWriter {
     }
 }
 
-/// Creates the replay from which a verification starts: from the checkpoint in `file`, or else from the empty ledger.
-/// Older replay state spills to the temporary directory.
+/// Creates the initial replay state for a verification, from the checkpoint in `file` or else from an empty ledger. To
+/// limit memory use, the replay moves older state to the temporary directory.
 pub(crate) fn start_replay(file: Option<&Path>, cluster: ClusterId) -> anyhow::Result<Replay> {
     let Some(file) = file else {
         let (archive, seed) = temporary_replay_storage()?;
@@ -94,13 +94,13 @@ pub(crate) fn start_replay(file: Option<&Path>, cluster: ClusterId) -> anyhow::R
     read_checkpoint(File::open(file).with_context(context)?, cluster).with_context(context)
 }
 
-/// Reads a checkpoint.
+/// Restores a replay from a serialised prover checkpoint.
 pub(crate) fn read_checkpoint(checkpoint: impl Read, cluster: ClusterId) -> anyhow::Result<Replay> {
     let (archive, seed) = temporary_replay_storage()?;
     Ok(checkpoint::read(checkpoint, &*archive)?.restore(cluster, seed, archive, RECENT_ROWS)?)
 }
 
-/// A new replay's disk storage and hash seed.
+/// Creates temporary on-disk storage and a random hash seed for a new replay.
 fn temporary_replay_storage() -> std::io::Result<(std::sync::Arc<dyn checker::archive::Archive>, u64)> {
     Ok((state::open_archive(&std::env::temp_dir(), None)?, seams::next_u64(&seams::OsEntropy)))
 }

@@ -115,7 +115,7 @@ fn text(entry: &CatalogueEntry) -> String {
     )
 }
 
-/// The error's consequence for the transaction, and whether the same bytes may be sent again.
+/// Describes whether a request that failed with this error took effect, and whether it can be retried.
 fn consequence(entry: &CatalogueEntry) -> &'static str {
     match (entry.family, entry.effect, entry.retry) {
         (Family::Stateless, _, Retry::Later) => {

@@ -1,7 +1,8 @@
-//! A governor's public key as it is sent to the operator: its checksummed address, a dot, and its own signature.
+//! The text format in which a governor sends a public key to the operator: the key's checksummed address, a dot, and a
+//! signature made with the key.
 //!
-//! The signature proves possession, so a mistyped key or a key file's content cannot be appointed. The bare keys of earlier
-//! releases are accepted with a warning.
+//! The signature proves possession of the private key, so a mistyped key or a pasted private key cannot become a
+//! governor. Keys without a signature, as earlier releases printed them, are accepted with a warning.
 
 use std::fmt;
 use std::str::FromStr;
@@ -22,7 +23,7 @@ pub(super) struct GovernorKey {
     possession_proof: Option<Signature>,
 }
 
-/// Keys that are separated by commas, semicolons or white space.
+/// A list of governors' public keys, parsed from text in which commas, semicolons or white space separate the keys.
 #[derive(Debug, Clone)]
 pub(super) struct GovernorKeys(pub(super) Vec<GovernorKey>);
 

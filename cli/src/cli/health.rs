@@ -14,7 +14,7 @@ use super::http::{ServerTrust, get};
 /// The response timeout. It is longer than a local process needs, and shorter than the timeout of container health
 /// checks.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Pause between two requests.
+/// The delay before a failed health check is retried.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Check the health of the node, validator, prover or desk on this machine.
@@ -65,7 +65,7 @@ pub(crate) async fn run(arguments: HealthArguments) -> anyhow::Result<ExitCode> 
     };
 
     let identity = arguments.tls.trust_only()?;
-    // the process is on this machine, so the host names in its certificate do not matter
+    // Skip TLS host name verification, because the process is on this machine.
     let trust = identity.as_ref().map_or(ServerTrust::Plaintext, ServerTrust::AnyClusterServer);
     let deadline = Instant::now() + arguments.within;
     loop {
@@ -86,8 +86,9 @@ pub(crate) async fn run(arguments: HealthArguments) -> anyhow::Result<ExitCode> 
     }
 }
 
-/// Returns the default node address, or else that of a `seriatim dev` node. The fallback requires a ledger named `dev`,
-/// so that another node on the machine cannot make a stopped node look healthy.
+/// Returns the HTTP address to check if none is given: the default node address or, if nothing listens there, a
+/// `seriatim dev` node. The fallback node's ledger must be named `dev`, so that an unrelated node is not checked by
+/// mistake.
 async fn default_address(trust: ServerTrust<'_>) -> &'static str {
     let standard_address = "127.0.0.1:7480";
     let is_development = async |development| {

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use clap::Command;
 
-/// Headings, each with the names of its commands, separated by spaces.
+/// The groups in a command's help. Each entry is a heading and a space-separated list of subcommand names.
 type CommandGroups = &'static [(&'static str, &'static str)];
 
 const ROOT_GROUPS: CommandGroups = &[
@@ -79,7 +79,7 @@ fn with_grouped_help(command: Command, groups: CommandGroups) -> Command {
             list = list.subcommand(subcommand.clone().display_order(order));
         }
         if !list.has_subcommands() {
-            // clap adds `help` only to a command that has subcommands
+            // Add a hidden placeholder subcommand, because clap lists `help` only for a command that has subcommands.
             list = list.subcommand(Command::new("hidden").hide(true));
         }
         lists.push(format!("  {header}{heading}{header:#}\n{}", list.render_help().ansi()));
@@ -90,8 +90,8 @@ fn with_grouped_help(command: Command, groups: CommandGroups) -> Command {
     command.help_template(template + "{options}{after-help}")
 }
 
-/// Removes `help` from a command line that asks about a command of the test harness. The command then starts the harness,
-/// which receives the original command line and prints the help.
+/// Rewrites `help COMMAND` to `COMMAND` if the test harness binary implements the command. Running the command then
+/// starts the harness, which receives the original command line and prints the help.
 pub(crate) fn delegate_harness_help(root_command: fn() -> Command, arguments: Vec<OsString>) -> Vec<OsString> {
     if !arguments.iter().any(|word| word == "help") {
         return arguments;
@@ -101,7 +101,7 @@ pub(crate) fn delegate_harness_help(root_command: fn() -> Command, arguments: Ve
     let mut command = &root_command;
     for word in without_help.iter().skip(1) {
         match command.find_subcommand(word) {
-            // only the commands of the test harness have no --help of their own
+            // A disabled `--help` flag identifies a command that the test harness implements.
             Some(subcommand) if subcommand.is_disable_help_flag_set() => return without_help,
             Some(subcommand) => command = subcommand,
             None => break,

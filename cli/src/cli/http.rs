@@ -1,4 +1,4 @@
-//! Sends an HTTP request to a process of the cluster, over TLS if there is a CA.
+//! A minimal HTTP client for requests to the cluster's processes. It uses TLS if a CA certificate is configured.
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
@@ -45,7 +45,7 @@ pub(super) async fn send(
     Ok((response.status(), read_body(response.into_body()).await?))
 }
 
-/// Reads a short response into memory.
+/// Reads a response body of at most `RESPONSE_BYTES_MAX` bytes into memory.
 pub(super) async fn read_body(body: Incoming) -> anyhow::Result<Bytes> {
     let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
     Ok(body.map_err(|fault| anyhow::anyhow!("the response was truncated: {fault}"))?.to_bytes())
@@ -87,7 +87,8 @@ async fn send_over_stream(
     mut request: Request<Full<Bytes>>,
 ) -> anyhow::Result<Response<Incoming>> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    // The connection ends with the response. If it breaks, reading the response fails.
+    // Drive the connection in a detached task, which finishes after the response. A connection error surfaces when the
+    // response is read.
     drop(tokio::spawn(connection));
     request.headers_mut().insert("host", address.parse()?);
     sender.send_request(request).await.with_context(|| format!("no HTTP server responds at {address}"))

@@ -115,7 +115,7 @@ pub(super) async fn run(arguments: InitArguments) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The result of a run without `--finish`.
+/// A summary of the deployment files that `seriatim init` created or updated.
 struct InitSummary {
     directory: DeploymentDirectory,
     is_new: bool,
@@ -137,8 +137,8 @@ fn write(path: &Path, options: &DeploymentOptions, now: SystemTime) -> anyhow::R
     write_deployment(path, previous, options, now)
 }
 
-/// Writes all files of the deployment. `existing` holds the last applied deployment, and that deployment with the
-/// user's edits to `deployment.toml`.
+/// Writes all files of a deployment. `existing` is `None` for a new deployment. Otherwise, it is a pair: the settings
+/// that `init` last applied, and the current settings in `deployment.toml`.
 fn write_deployment(
     path: &Path,
     existing: Option<(Deployment, Deployment)>,
@@ -160,7 +160,8 @@ fn write_deployment(
     storage.save(&directory)?;
     // Save `deployment.toml` after the secrets, so that its presence shows that all secrets were created.
     directory.save()?;
-    // The rebuild marker is usually absent and is ignored from now on, so a failure to remove it is harmless.
+    // Remove the file that marks an unfinished `--rebuild`. A failure is harmless, because the file is usually absent,
+    // and is ignored once `deployment.toml` exists.
     drop(std::fs::remove_file(path.join(rebuild::REBUILD_MARKER_FILE)));
     offline::record_backup_key(&directory)?;
     settings_file::write_operator_env(&directory)?;

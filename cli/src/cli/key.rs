@@ -78,7 +78,8 @@ pub(crate) async fn run(arguments: &KeyArguments) -> anyhow::Result<ExitCode> {
     } else {
         single_key(arguments).await?
     };
-    // Releases up to 0.3.0 ignored --json for a plain key file, so scripts may expect the bare key.
+    // Print only the public key for an ordinary key file, even with `--json`. Releases up to 0.3.0 did so, and scripts
+    // may depend on it.
     let is_plain = text.parse::<Party>().is_ok() && arguments.party_file.is_none();
     println!("{}", if arguments.json && !is_plain { json.to_string() } else { text });
     Ok(ExitCode::SUCCESS)

@@ -1,4 +1,4 @@
-//! `seriatim explain --limits`.
+//! `seriatim explain --limits`: lists the fixed limits on transactions, requests and workbooks.
 
 use ::node::limits::{Limit, LimitValue, request_limits, transaction_limits};
 use serde_json::{Value, json};

@@ -13,7 +13,7 @@ use proto::Problem;
 pub(crate) struct NameFormatter {
     book: AddressBook,
     descriptions: BTreeMap<AssetType, AssetDescription>,
-    /// Whether a party without a name is written as its address, instead of its key.
+    /// Whether a party that is not in the address book is shown as a `party1…` address instead of a hexadecimal key.
     uses_addresses: bool,
 }
 
@@ -79,8 +79,8 @@ impl NameFormatter {
     }
 }
 
-/// Wraps a name in Hebrew or Arabic script in Unicode directional isolates, so that a following number is not displayed
-/// on the wrong side of the name.
+/// Wraps a right-to-left (Hebrew or Arabic) name in Unicode directional isolates. Without them, a number that follows
+/// the name could be displayed on the wrong side of it.
 fn isolate_right_to_left(name: &str) -> String {
     match name.contains(|letter| matches!(letter, '\u{590}'..='\u{8ff}')) {
         true => format!("\u{2068}{name}\u{2069}"),

@@ -1,4 +1,4 @@
-//! `seriatim node`.
+//! `seriatim node`: runs a node until it is stopped or fails.
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -87,7 +87,7 @@ impl NodeArgs {
             if !node.replica().integrity().restarts_for_repair(&failure) {
                 break failure;
             }
-            // a repair can be interrupted at any point
+            // Restart the node to repair its storage. A stop signal can safely cancel the repair at any point.
             node = tokio::select! {
                 repaired = node.restart_for_repair() => repaired.unwrap_or_else(|fault| exit_fatally(&format!("{fault:#}"))),
                 () = &mut stop_signal => return Ok(ExitCode::SUCCESS),
@@ -104,8 +104,8 @@ impl NodeArgs {
 fn exit_fatally(why: &str) -> ! {
     tracing::error!(%why, "the node is exiting because of a fatal error");
     print_exit_message(&format!("seriatim node: {why}"));
-    // The node must not write or respond any more. `process::exit` would run RocksDB's exit handlers, which wait for a
-    // running compaction.
+    // Exit immediately, because the node must not write or respond any more. `process::exit` would run RocksDB's exit
+    // handlers, which wait for a running compaction.
     signal_hook::low_level::exit(EXIT_FATAL)
 }
 

@@ -22,7 +22,8 @@ pub(crate) fn emit_report(report: &Report, file: Option<&Path>, json: bool) -> a
     }
 }
 
-/// Prints one of several reports. With `json`, prints nothing, because the last report contains all of them.
+/// Prints the text report for one of several benchmark runs. With `json`, prints nothing, because the final summary
+/// includes every run.
 pub fn print_run(report: &Report, json: bool) {
     if !json {
         print(report);

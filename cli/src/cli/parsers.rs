@@ -31,7 +31,7 @@ pub fn expiry(text: &str) -> Result<Duration, String> {
         .and_then(check_duration_limit)
 }
 
-/// Parses a duration in whole seconds that is within `range`.
+/// Returns a parser for a duration in whole seconds, which refuses values outside `range`.
 pub fn seconds(range: RangeInclusive<u64>) -> impl Fn(&str) -> Result<u64, String> + Clone + Send + Sync + 'static {
     move |text| {
         let time = duration(text)?;
@@ -50,7 +50,7 @@ pub fn address(text: &str) -> Result<String, String> {
         address if address.contains(|character: char| character.is_whitespace() || character == ';') => {
             Err("addresses are separated by commas".to_owned())
         }
-        // a URI may use the default port of its scheme
+        // Require a port unless the address is a URI, whose scheme implies a default port.
         address if address.contains("://") || has_port(address) => Ok(address.to_owned()),
         _ => Err("expected HOST:PORT".to_owned()),
     }

@@ -25,7 +25,7 @@ pub fn proofs() -> impl Fn(u64, u64) + Sync {
     move |completed, total| {
         bar.set_length(total);
         bar.set_position(completed);
-        // an audit can take hours, so a log file gets a line from time to time
+        // Without a terminal, print a progress line every 10 seconds, because an audit can take hours.
         let interval = bar.elapsed().as_secs() / 10;
         if bar.is_hidden() && last_logged_interval.swap(interval, Ordering::Relaxed) != interval {
             eprintln!("Replayed {completed} of {total} batches");

@@ -28,7 +28,8 @@ use super::endpoints::Endpoints;
 use super::evidence::start_replay;
 use super::{drawing, output, progress};
 
-/// The maximum number of transactions that are printed for the critical path, and for the list of rejections.
+/// The maximum number of transactions that `seriatim proof show` prints in each of two lists: the critical path, and
+/// the rejected transactions.
 const PRINTED_TRANSACTIONS_MAX: usize = 12;
 
 /// Show how batches are proved.
@@ -127,7 +128,8 @@ async fn show(arguments: ShowArguments) -> anyhow::Result<ExitCode> {
     Ok(if proved_batch.verdict.is_proved() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Searches for the first batch whose head has the ledger's current size.
+/// Finds the latest batch that contains transactions. A binary search locates the first batch at which the ledger
+/// reached its current transaction count.
 async fn latest_with_transactions(client: &Client) -> anyhow::Result<u64> {
     let newest = client.position(client::Consistency::Linearizable).await?;
     anyhow::ensure!(

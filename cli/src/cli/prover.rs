@@ -1,4 +1,4 @@
-//! `seriatim prover`.
+//! `seriatim prover`: runs a prover process.
 
 mod settings;
 mod key;
@@ -135,7 +135,8 @@ impl ProverArgs {
             never = Box::pin(reporter.run()) => match never {},
         }
         http_server.stop().await;
-        // the HTTP server held the other references
+        // Take ownership of the prover to stop it. The HTTP server, which has now stopped, held the only other
+        // references.
         match Arc::try_unwrap(prover) {
             Ok(prover) => prover.stop().await,
             Err(_still_shared) => {

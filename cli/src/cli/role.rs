@@ -1,4 +1,4 @@
-//! The start-up that nodes, validators and provers share.
+//! Start-up code shared by the server processes: node, validator, prover and desk.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use clap::Args;
 use service::settings::{ConfigFault, LogFormat, Settings, read_file};
 use service::telemetry;
 
-/// Options of every process that serves.
+/// Command-line options shared by all server processes.
 #[derive(Debug, Args)]
 pub(super) struct RoleArgs<S: Args> {
     /// TOML configuration file

@@ -8,23 +8,24 @@ use serde_json::{Value, json};
 
 use super::Cli;
 
-/// The roles that have settings.
+/// The server subcommands whose settings `seriatim explain --settings` lists.
 const ROLES: [&str; 4] = ["node", "validator", "prover", "desk"];
 
-/// One setting of a role.
+/// A configuration setting of a node, validator, prover or desk.
 struct Setting {
     role: &'static str,
     flag: String,
     environment_variable: String,
     value: String,
     description: String,
-    /// Whether this option names the settings file itself, and so is not a key in it.
+    /// Whether this is the `--config` option, which gives the path of the settings file and so cannot appear in that
+    /// file.
     is_config_file: bool,
 }
 
 impl Setting {
-    /// Builds a setting from a command line option. Returns `None` for a hidden option, and for an option without an
-    /// environment variable, which applies to a single start.
+    /// Builds a setting from a command line option. Returns `None` if the option is hidden or has no environment
+    /// variable. Options without a variable apply to a single start, and are not settings.
     fn from_arg(role: &'static str, arg: &Arg) -> Option<Self> {
         let to_text = |text: &std::ffi::OsStr| text.to_string_lossy().into_owned();
         let environment_variable = to_text(arg.get_env()?);
@@ -65,12 +66,12 @@ fn all_settings() -> Vec<Setting> {
     ROLES.into_iter().flat_map(|role| arguments(role).filter_map(move |arg| Setting::from_arg(role, arg))).collect()
 }
 
-/// All settings as a JSON array.
+/// Returns the descriptions of all settings as a JSON array.
 pub(super) fn json() -> Value {
     all_settings().iter().map(Setting::json).collect()
 }
 
-/// All settings as text, one per line.
+/// Returns the descriptions of all settings as text, one per line.
 pub(super) fn text() -> String {
     let mut text = String::new();
     for Setting { role, flag, environment_variable, description, .. } in all_settings() {

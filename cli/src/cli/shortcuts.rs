@@ -10,7 +10,7 @@ use clap::Command;
 type CommandPath = &'static [&'static str];
 
 const STATUS_TARGET: CommandPath = &["admin", "status"];
-/// The subcommands of `seriatim backup`, each with its target.
+/// The subcommands of `seriatim backup`, each with the command for which it is an alias.
 const BACKUP_SHORTCUTS: [(&str, CommandPath); 5] = [
     ("create", &["admin", "backup"]),
     ("run", &["backups", "run"]),
@@ -44,9 +44,9 @@ fn clone_command(root_command: &Command, path: CommandPath) -> Command {
     command.clone().args(inherited)
 }
 
-/// Replaces a shortcut in a command line by its target.
+/// Expands a command alias in the arguments, for example `status` to `admin status`.
 pub(crate) fn expand_shortcut(arguments: &[OsString]) -> Vec<OsString> {
-    // --json is the only option that can precede a command's name
+    // Find the command's name by skipping `--json`, which is the only option that can precede it.
     let mut words = arguments.iter().enumerate().skip(1).filter(|(_, word)| *word != "--json");
     let shortcut = match (words.next(), words.next()) {
         (Some((first, word)), _) if word == "status" => Some((first, first, STATUS_TARGET)),

@@ -37,15 +37,15 @@ pub(crate) fn report_interrupted() -> ExitCode {
     ExitCode::from(EXIT_INTERRUPTED)
 }
 
-/// Waits for SIGTERM or SIGINT. With `attached`, the end of standard input counts as well. The handlers are installed
-/// by this call, not by the first poll, so that a command beside it in a `select!` cannot start without them.
+/// Waits for SIGTERM or SIGINT or, if `attached` is set, for standard input to close. The signal handlers are installed
+/// immediately rather than on the first poll, so they are in place before any other `select!` branch runs.
 pub(crate) fn stop_requested(attached: bool) -> impl Future<Output = ()> {
     let input_closed = async move {
         if !attached {
             std::future::pending::<()>().await;
         }
         let (closed_sender, closed_receiver) = tokio::sync::oneshot::channel();
-        // a separate thread, so that a process that stops for another reason need not wait for its input
+        // Read standard input on a detached thread, so that the blocking read cannot delay the process's exit.
         std::thread::spawn(move || {
             // Discard the input, and treat a read error as end of file.
             drop(std::io::copy(&mut std::io::stdin().lock(), &mut std::io::sink()));

@@ -24,7 +24,7 @@ use super::admin;
 use super::endpoints::Endpoints;
 use super::http::{ServerTrust, get};
 
-/// Timeout for the metrics of one process.
+/// The timeout for fetching one process's metrics.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of bytes to include from the end of each log.
 const LOG_BYTES_MAX: u64 = 8 * 1024 * 1024;
@@ -38,7 +38,7 @@ const REDACTED: &str = "[struck out]";
 /// Settings and variables whose names have one of these suffixes are redacted.
 const SECRET_NAME_SUFFIXES: [&str; 8] =
     ["key", "seed", "secret", "password", "passphrase", "token", "headers", "authorization"];
-/// The prefixes of the environment variables that are included in the bundle.
+/// The prefixes of the environment variables that are included in a support bundle.
 const ENVIRONMENT_PREFIXES: [&str; 3] = ["SERIATIM_", "OTEL_", "RUST_"];
 
 /// Collect status, metrics, settings and logs in one archive for troubleshooting.
@@ -79,7 +79,7 @@ pub(crate) struct SupportArguments {
     key_file: Vec<PathBuf>,
 }
 
-/// The files of the bundle by name, and the reasons for those that are missing.
+/// The files collected for a support bundle, and the error for each file that could not be collected.
 #[derive(Debug, Default)]
 struct SupportFiles {
     contents: BTreeMap<String, String>,
@@ -119,7 +119,7 @@ pub(crate) async fn run(arguments: SupportArguments) -> anyhow::Result<ExitCode>
     Ok(ExitCode::SUCCESS)
 }
 
-/// Collects the content of the bundle, with all secrets redacted.
+/// Collects the files of the support bundle, with all secrets redacted.
 async fn gather(
     arguments: &SupportArguments,
     status: anyhow::Result<Value>,
@@ -134,7 +134,7 @@ async fn gather(
     let mut parts = SupportFiles::default();
     let nodes = status.as_ref().map(http_addresses).unwrap_or_default();
     let by_name = identity.map_or(ServerTrust::Plaintext, ServerTrust::MatchingHostName);
-    // validators and provers may run at any address, so only the role in their certificate is checked
+    // Skip TLS host name verification for validators and provers, because they may run at any address.
     let by_role = identity.map_or(ServerTrust::Plaintext, ServerTrust::AnyClusterServer);
     let targets = nodes.iter().map(|address| (address, by_name)).chain(arguments.http.iter().map(|it| (it, by_role)));
     let fetched = targets.map(|(address, trust)| async move { (address, fetch_metrics(trust, address).await) });
@@ -161,7 +161,7 @@ fn read(file: &Path) -> anyhow::Result<String> {
     seams::files::read_text(file).with_context(|| format!("{} cannot be read", file.display()))
 }
 
-/// The end of a file, starting at the beginning of a line.
+/// Reads at most the last `LOG_BYTES_MAX` bytes of a log file, starting at a line boundary.
 fn tail(file: &Path) -> anyhow::Result<String> {
     let read = || -> io::Result<Vec<u8>> {
         let mut log = File::open(file)?;
@@ -179,7 +179,7 @@ fn tail(file: &Path) -> anyhow::Result<String> {
     Ok(String::from_utf8_lossy(&end).into_owned())
 }
 
-/// The HTTP addresses of all nodes that any of the nodes knows.
+/// Extracts the distinct HTTP addresses of the cluster's members from the status JSON.
 fn http_addresses(status: &Value) -> Vec<String> {
     let nodes = status["nodes"].as_array().into_iter().flatten();
     let members = nodes.flat_map(|node| node["members"].as_array().into_iter().flatten());
@@ -221,7 +221,8 @@ fn bundle_metadata(parts: &SupportFiles) -> Value {
     })
 }
 
-/// The name of a file in the bundle, numbered because several files may have the same name.
+/// Returns a file's name within the support bundle. The name is numbered, because several source files may have the
+/// same name.
 fn numbered_file_name(directory: &str, position: usize, file: &Path) -> String {
     let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
     format!("{directory}/{}-{}", position + 1, safe_file_name(&name))
@@ -232,7 +233,7 @@ fn safe_file_name(name: &str) -> String {
     name.chars().map(|letter| if allowed(letter) { letter } else { '_' }).collect()
 }
 
-/// Writes the bundle to a new file that only this user can read, or to standard output.
+/// Writes the support bundle to a new file that only this user can read, or to standard output.
 fn write_archive(out: &Path, parts: &BTreeMap<String, String>) -> io::Result<()> {
     if out == Path::new(STANDARD_OUTPUT) {
         return write_archive_to(io::stdout().lock(), parts)?.flush();
@@ -253,7 +254,7 @@ fn write_archive_to<W: Write>(out: W, parts: &BTreeMap<String, String>) -> io::R
     archive.into_inner()?.finish()
 }
 
-/// The key files that these settings name, and those at the default paths.
+/// Returns the key file paths in the TOML text `settings`, and the default key paths in its data directory.
 fn key_files(settings: &str) -> Vec<PathBuf> {
     let Ok(settings) = settings.parse::<toml::Table>() else { return Vec::new() };
     let paths = |ending: &'static str| {
@@ -264,7 +265,7 @@ fn key_files(settings: &str) -> Vec<PathBuf> {
     paths("key_file").into_iter().chain(paths("tls_key")).chain(defaults).collect()
 }
 
-/// The key files that the environment names, and those at the default paths.
+/// Returns the key file paths that environment variables specify, and the default key paths in the data directory.
 fn environment_key_files() -> Vec<PathBuf> {
     let variable = |name| std::env::var_os(name).map(PathBuf::from);
     let defaults = default_key_files(&variable("SERIATIM_DATA_DIR").unwrap_or_else(|| PathBuf::from("data")));
@@ -275,7 +276,7 @@ fn default_key_files(directory: &Path) -> Vec<PathBuf> {
     ["node.key", "validator.key", "prover.key"].map(|name| directory.join(name)).into()
 }
 
-/// The secret strings that are redacted from every file in the bundle.
+/// The secret strings that are redacted from every file in a support bundle.
 struct Secrets(Vec<String>);
 
 impl Secrets {
@@ -283,7 +284,8 @@ impl Secrets {
     fn from_files(files: impl Iterator<Item = PathBuf>) -> Self {
         let content = files.filter_map(|file| seams::files::read_text(&file).ok());
         let lines = content.flat_map(|text| text.lines().map(|line| line.trim().to_owned()).collect::<Vec<_>>());
-        // a shorter line is not a secret, and redacting it could hide half of the bundle
+        // Ignore lines that are too short to be keys, because redacting a short string could remove much unrelated
+        // text.
         let mut secrets: Vec<String> = lines.filter(|line| line.len() >= KEY_DIGITS / 2).collect();
         let case_variants: Vec<String> =
             secrets.iter().flat_map(|secret| [secret.to_ascii_lowercase(), secret.to_ascii_uppercase()]).collect();
@@ -315,7 +317,7 @@ fn is_key(line: &str) -> bool {
     line.len() == KEY_DIGITS && line.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// Redacts the values of settings with a secret name. Expects one setting per line.
+/// Redacts the value of each setting whose name suggests that it is a secret. Expects one setting per line.
 fn redact_settings(settings: &str) -> String {
     let redact_line = |line: &str| match line.split_once('=') {
         Some((name, _)) if is_secret_name(name.trim()) => format!("{name}= {REDACTED}\n"),

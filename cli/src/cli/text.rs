@@ -1,4 +1,4 @@
-//! Text that several commands print: results, sizes and tables.
+//! Formats the results, sizes and tables that several commands print.
 
 use serde_json::Value;
 

@@ -100,7 +100,8 @@ pub(super) fn check_ledger_name(trust: &Trust, cluster_name: Option<&str>) -> an
     }
 }
 
-/// Awaits `work`, and prints a notice that the command is waiting for the nodes if that takes long.
+/// Awaits `work`. If that takes longer than `WAITING_NOTICE_DELAY`, prints a notice that the command is waiting for the
+/// nodes.
 pub(super) async fn with_waiting_notice<T>(work: impl Future<Output = T>) -> T {
     let mut work = Box::pin(work);
     if let Ok(result) = tokio::time::timeout(WAITING_NOTICE_DELAY, &mut work).await {

@@ -38,7 +38,8 @@ pub(crate) async fn run(command: VerifyCommand) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Parses a file with an SDK reader, which also checks the file's human-readable fields.
+/// Reads a file, such as a signed head or an attestation, and parses it with `reader`. That client library function
+/// also checks the file's human-readable fields.
 fn parse_file<T>(file: &Path, content_kind: &str, reader: fn(&[u8]) -> Result<T, InvalidFile>) -> anyhow::Result<T> {
     reader(&read_file_or_stdin(file)?)
         .with_context(|| format!("{} does not contain a valid {content_kind}", file.display()))

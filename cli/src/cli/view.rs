@@ -13,10 +13,11 @@ use ledger::Head;
 use seams::saturating;
 use tokio::time::{Duration, Instant, MissedTickBehavior, interval};
 
-/// Time between two frames.
+/// The interval between redraws of the cluster view.
 const FRAME_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Draws until the future is dropped. Draws nothing if standard error is not a terminal.
+/// Redraws the cluster view on standard error every second, until the future is dropped. Does nothing if standard error
+/// is not a terminal.
 pub async fn draw(nodes: Access, meter: Arc<Meter>, run_duration: Option<Duration>) {
     draw_with_footer(String::new(), nodes, meter, run_duration).await;
 }

@@ -1,4 +1,4 @@
-//! `seriatim wallet`: uses a ledger with the keys of one party.
+//! `seriatim wallet`: submits transactions and queries the ledger on behalf of one party.
 
 mod arguments;
 mod interruption;
@@ -42,7 +42,8 @@ use swap::SwapCommand;
 pub(crate) use arguments::WalletArguments;
 pub(super) use request::read_signed_change;
 
-/// How long a prepared transaction is valid by default. The client limits it to half of the ledger's maximum.
+/// The default validity period of a transaction created with `--prepare`. The client caps it at half of the ledger's
+/// maximum validity period.
 const REQUEST_VALIDITY: Duration = Duration::from_secs(12 * 3_600);
 
 pub(crate) async fn run(arguments: WalletArguments) -> anyhow::Result<ExitCode> {
@@ -52,7 +53,7 @@ pub(crate) async fn run(arguments: WalletArguments) -> anyhow::Result<ExitCode> 
     }
     let result = Box::pin(dispatch(arguments, progress.clone())).await.map_err(unwrap_account_fault);
     progress.finish();
-    // for a transaction, the outcome has been printed already
+    // Print the error as JSON. Transaction outcomes are not handled here, because the command prints them itself.
     if let (true, Err(fault)) = (as_json, &result) {
         let detail = fault.chain().find_map(|cause| cause.downcast_ref::<Problem>()).map(json::problem);
         let detail = detail.unwrap_or_else(|| {
@@ -109,7 +110,7 @@ async fn dispatch(arguments: WalletArguments, progress: WriteProgress) -> anyhow
     };
     let open = async |party: Option<Party>, consistency| {
         let files = files()?;
-        // a missing key is reported without waiting for a node
+        // Determine the party before connecting, so that a missing key is reported without waiting for a node.
         party.map_or_else(|| files.party(), Ok)?;
         let client = connect()?;
         let keys = Box::pin(Keyring::open(&client, files, party, consistency)).await?;
@@ -213,8 +214,8 @@ async fn dispatch(arguments: WalletArguments, progress: WriteProgress) -> anyhow
     }
 }
 
-/// Prepares a client for a look-up, which needs a key only on a private ledger. Also returns the wallet's party, or the
-/// error that prevented loading it.
+/// Prepares the client for a read-only command, and returns it with the wallet's party. If the key cannot be loaded,
+/// the error is returned in place of the party, because only a private ledger requires a key for reads.
 async fn open_for_lookup(
     client: Client,
     files: anyhow::Result<KeyFiles>,

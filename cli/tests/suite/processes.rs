@@ -25,7 +25,7 @@ fn the_demo_kills_the_leader_and_loses_nothing() {
     assert_eq!((report["heads_agree"].as_bool(), report["conserved"].as_bool()), (Some(true), Some(true)));
     assert_eq!(report["receipts_verified"].as_u64(), Some(50));
     assert_eq!(report["rejected"].as_object().unwrap().len(), 0);
-    // every batch is attested, and its attestation verified from the evidence
+    // Every batch must be attested, and every attestation verified against the evidence.
     assert_eq!((report["refuted"].as_u64(), report["inconclusive"].as_u64()), (Some(0), Some(0)));
     let committed = report["transactions_committed"].as_u64().unwrap();
     assert!(report["attested_batches"].as_u64().unwrap() > 0);
@@ -41,8 +41,8 @@ fn the_demo_kills_the_leader_and_loses_nothing() {
 fn the_demo_of_a_day_kills_the_desk_and_the_leader_and_its_books_add_up() {
     let report = report(&seriatim(&["demo", "day", "--exit", "--json"]));
     let instructions = |state: usize| report["evening"]["states"][state]["instructions"].as_u64().unwrap();
-    // The states are: awaiting approval, on hold, not due, and unmatched. The unmatched instructions are the trades
-    // whose cash amounts differ, and the sellers' sides of the unapproved trades.
+    // Check the instruction counts of states 0 to 3: awaiting approval, on hold, not due, and unmatched. An instruction
+    // is unmatched if the two sides' cash amounts differ, or if it is the seller's side of an unapproved trade.
     assert_eq!([0, 1, 2, 3].map(instructions), [2, 8, 40, 22]);
     assert_eq!(instructions(4) + instructions(6), 1_928);
     assert!(instructions(6) > 0 && report["evening"]["netted"]["instructions"].as_u64() > Some(0));

@@ -1,4 +1,4 @@
-//! Node processes in a hostile environment: broken disks, interrupted backups, and malicious or killed clients.
+//! Tests real processes against disk failures, interrupted backups, and malicious or killed clients.
 
 use test_cluster::clients;
 

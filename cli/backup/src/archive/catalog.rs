@@ -1,4 +1,5 @@
-//! Finds the log objects that a read needs, and caches the most recent ones.
+//! Finds the log objects (stored files of consecutive batches) that an archive read needs, and caches the most recently
+//! loaded objects.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -17,14 +18,16 @@ use crate::index::{Frontiers, IndexEntry, IndexRun, KeyPage, SearchKey, frontier
 use crate::log::{self, LogObject, batches_of, contiguous_objects_after};
 use crate::{Repository, RepositoryFault};
 
-/// Small objects are downloaded together, up to this many objects and bytes.
+/// The read-ahead limits for downloading consecutive log objects together: a number of objects, and a total size in
+/// bytes.
 const READ_AHEAD_LIMITS: (usize, u64) = (32, 4 << 20);
-/// The limits of the object cache, in objects and bytes. Attestations follow their batches, so an audit reads each
-/// object twice in quick succession.
+/// The capacity of the log object cache: a number of objects, and a total size in bytes. The cache helps audits, which
+/// read each object twice in quick succession, for its batches and then for its attestations.
 const OBJECT_CACHE_LIMITS: (usize, usize) = (128, 32 << 20);
 const CACHED_MANIFESTS_MAX: usize = 4;
 
-/// A range of consecutive batches: either an index run or one unindexed log object.
+/// A range of consecutive batches in the archive, covered either by one segment of the index or by one log object that
+/// is not indexed yet.
 #[derive(Debug, Clone, Copy)]
 enum Extent {
     Indexed(IndexRun),
@@ -40,10 +43,11 @@ impl Extent {
     }
 }
 
-/// A reader's view of the log.
+/// Locates objects in the archived log for a reader, and caches recently used index entries and log objects.
 pub(super) struct Catalog {
     repository: Repository,
-    /// The batch ranges of the log objects that actually exist. Set only if the index may be outdated.
+    /// The batch ranges of the log objects found by listing the storage. This is `Some` only if the index may still
+    /// refer to deleted objects.
     listing: Option<Vec<(u64, u64)>>,
     extents: Vec<Extent>,
     unindexed: BTreeMap<(u64, u64), Arc<[IndexEntry]>>,
@@ -71,7 +75,7 @@ impl Catalog {
         self.extents.is_empty()
     }
 
-    /// Reloads the list of index runs and of the log objects that no run covers.
+    /// Reloads the list of index segments, and the list of log objects that are not indexed yet.
     pub(super) async fn refresh(&mut self) -> Result<(), RepositoryFault> {
         let (runs, _) = self.repository.runs().await?;
         let indexed: BatchSet = runs.iter().map(|run| run.first..=run.last).collect();
@@ -99,8 +103,8 @@ impl Catalog {
         if let Some(Extent::Indexed(oldest)) = self.extents.first().copied()
             && self.repository.log_retention().await? != Some(crate::LogRetention::Forever)
         {
-            // The oldest index run may include expired objects, because a run is deleted only when all its objects have
-            // expired.
+            // Exclude expired batches. The oldest index segment may still list them, because a segment is deleted only
+            // after all its log objects have expired.
             let first_retained = self
                 .repository
                 .list_log_within(1..=oldest.last)
@@ -137,7 +141,8 @@ impl Catalog {
 
     pub(super) async fn attestations(&mut self, first: u64, last: u64) -> Result<Vec<Numbered>, RepositoryFault> {
         let mut needed = Vec::new();
-        // an attestation is never stored before its first batch
+        // Skip the part of the log before batch `first`. An attestation is always stored with or after the batches that
+        // it covers.
         for position in self.extents.partition_point(|extent| extent.range().1 < first)..self.extents.len() {
             let extent = self.extents[position];
             if !matches!(extent, Extent::Indexed(run) if run.attested_from > last) {
@@ -160,7 +165,8 @@ impl Catalog {
         Ok(found)
     }
 
-    /// The attestations that are stored with these batches, whichever batches they cover.
+    /// Returns all attestations in the log objects that contain batches `first` to `last`, including attestations of
+    /// other batches.
     pub(super) async fn stored_attestations(
         &mut self,
         first: u64,
@@ -205,13 +211,14 @@ impl Catalog {
 
     pub(super) async fn subtrees(&mut self, requested: BTreeSet<Subtree>) -> Result<SubtreeHashes, RepositoryFault> {
         let mut hashes = SubtreeHashes::new();
-        // Work from right to left, because a later object's Merkle frontier contains earlier subtrees whose own objects
-        // may have expired.
+        // Process the newest Merkle subtrees first. The frontiers loaded for them also contain the hashes of older
+        // subtrees, whose batches may already be deleted.
         let mut ordered = Vec::from_iter(&requested);
         ordered.sort_unstable_by_key(|subtree| std::cmp::Reverse(subtree.leaves().map(|leaves| leaves.end)));
         for subtree in ordered {
             let Some(leaves) = subtree.leaves().filter(|_| !hashes.contains_key(subtree)) else { continue };
-            // First try the stored frontier of the object that begins where the subtree ends.
+            // Try to take the subtree's hash from a stored Merkle frontier, which avoids rehashing the leaves. This
+            // works if a log object starts right after the subtree's last leaf.
             if let Some(IndexEntry { frontiers_id: Some(tree), .. }) =
                 self.first_entry_reaching_size(leaves.end + 1).await?
                 && let Some(mut frontier) =
@@ -226,8 +233,8 @@ impl Catalog {
             }
             let entries = self.entries_for_subtree(leaves).await?;
             let Some(start) = entries.front() else { continue };
-            // Without a stored frontier, use placeholders for the earlier leaves, and accept only subtrees that start
-            // after them.
+            // If no Merkle frontier is stored, use placeholder hashes for the earlier leaves. Only subtrees that
+            // contain no placeholder are then returned.
             let (frontier, known_from) = match start.frontiers_id {
                 Some(tree) => (
                     self.repository.get_decoded::<Frontiers>(&frontiers_path(tree)).await?.remove(&start.size_before),
@@ -253,8 +260,8 @@ impl Catalog {
         Ok(hashes)
     }
 
-    /// Returns the index entries of the objects needed to compute a subtree, from a stored frontier or the subtree's
-    /// first leaf up to its last leaf.
+    /// Returns the index entries of the log objects needed to hash the Merkle subtree over `leaves`. The entries start
+    /// at the nearest stored Merkle frontier or at the first leaf, and end at the last leaf.
     async fn entries_for_subtree(
         &mut self,
         leaves: std::ops::Range<u64>,
@@ -272,7 +279,7 @@ impl Catalog {
         Ok(VecDeque::new())
     }
 
-    /// The first object after which the Merkle log has at least this size.
+    /// Returns the index entry of the first log object that brings the Merkle log to at least `size` leaves.
     async fn first_entry_reaching_size(&mut self, size: u64) -> Result<Option<IndexEntry>, RepositoryFault> {
         for extent in self.extents.clone() {
             if !matches!(extent, Extent::Indexed(run) if run.size_after < size)

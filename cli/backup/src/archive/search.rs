@@ -41,7 +41,7 @@ impl ArchivedTransaction {
 }
 
 impl ArchiveReader {
-    /// The transactions that have this key, in log order.
+    /// Returns the archived transactions that match `key`, in log order.
     ///
     /// # Errors
     /// If the storage fails, or a needed object is corrupt.
@@ -49,17 +49,18 @@ impl ArchiveReader {
         self.read(|catalog| catalog.find(key.clone()).boxed()).await
     }
 
-    /// The newest head that the archive has stored with the nodes' signatures.
+    /// Returns the newest signed head stored in the archive, if any.
     pub async fn signed_head(&self) -> Result<Option<SignedHead>, Problem> {
         let signed = self.repository.signed_head().await.map_err(to_problem)?;
-        // Refresh the catalog, because the head may be newer than it.
+        // Reload the index, because the cached index may not cover the signed head's batch yet.
         self.contents().await.map(|_| signed)
     }
 
-    /// A transaction's receipt under a signed head, with its attestations. Without nodes, the head must be in the archive.
+    /// Builds the proof of an archived transaction, which consists of a receipt under the given signed head and the
+    /// attestations of the transaction's batch. If `nodes` is `None`, the archive must contain the signed head's batch.
     ///
     /// # Errors
-    /// If a source fails, or the head does not include the transaction.
+    /// If the archive or the nodes cannot be read, or the head does not include the transaction.
     pub async fn prove(
         &self,
         archived: &ArchivedTransaction,
@@ -77,7 +78,8 @@ impl ArchiveReader {
         })?;
         let mut candidates = self.attestations(batch, batch).await?;
         if let Some(nodes) = nodes {
-            // the newest attestations are archived only with the next batch
+            // Also fetch attestations from the nodes, because a new attestation reaches the archive only together with
+            // the next batch.
             candidates.extend(none_if_unavailable(nodes.attestations_of(batch).await)?.unwrap_or_default());
         }
         let mut attestations = Vec::new();

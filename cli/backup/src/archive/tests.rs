@@ -1,4 +1,4 @@
-//! Reads generated logs through the index, and compares the results with the batches themselves.
+//! Tests the archive's index by reading generated logs through it, and comparing the results with the original batches.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::ops::RangeInclusive;
@@ -95,7 +95,8 @@ impl Fixture {
             });
             let head = Head { batch, size: Sequence::new(tree.size()), log_root: tree.root(), log_time, ..genesis };
             let members: Vec<u32> = (0..).take(records.len()).collect();
-            // the record ends with two empty lists and no configuration change
+            // Build the batch record from its encoding. The nine zero bytes encode two empty lists and no configuration
+            // change.
             batches.push(
                 borsh::from_slice(&canonical_bytes(&(head, bundle.finish(), records, members, [0_u8; 9]))).unwrap(),
             );
@@ -128,7 +129,8 @@ impl Fixture {
         ArchiveReader::new(self.repository.clone())
     }
 
-    /// Asserts that every transaction of these batches can be found, and gets a receipt under the last batch's head.
+    /// Asserts that `reader` finds every transaction in `batches`, and can build its receipt against the last batch's
+    /// head.
     async fn assert_readable(&self, reader: &ArchiveReader, batches: RangeInclusive<u64>) {
         let records = self.records(batches);
         let signed = SignedHead { head: records[records.len() - 1].head, signatures: Vec::new() };
@@ -159,7 +161,7 @@ async fn a_growing_log_is_readable_before_and_after_each_merge_and_a_search_read
         assert_eq!(reader.contents().await.unwrap().batches, (1..=last).into());
         fixture.assert_readable(&reader, last - 10..=last).await;
         fixture.index().await;
-        // this reader still refers to runs that have been merged
+        // Reuse the old reader, which still refers to index files that the merge has replaced.
         fixture.assert_readable(&reader, 1..=last.min(20)).await;
     }
     fixture.assert_readable(&fixture.reader(), 1..=BATCHES).await;
@@ -177,7 +179,7 @@ async fn the_index_follows_gaps_overlaps_replaced_objects_and_expiry() {
     fixture.store(20..=49, 2).await;
     fixture.store(70..=99, 5).await;
     fixture.index().await;
-    // a write that seemed to fail is repeated with more batches
+    // Store an overlapping range, as happens when an upload that seemed to fail is retried with more batches.
     fixture.store(95..=BATCHES, 8).await;
     fixture.index().await;
     assert_eq!(fixture.reader().contents().await.unwrap().batches, [20..=49, 70..=BATCHES].into_iter().collect());

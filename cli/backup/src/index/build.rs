@@ -11,16 +11,19 @@ use crate::log::{self, batches_of, contiguous_objects_after};
 
 use crate::{Repository, RepositoryFault};
 
-/// The number of log objects in a new index run, and the number of runs in a merge. Tests use a small value.
+/// The number of log objects in a new index segment, and the number of segments that one merge combines. Tests use a
+/// small value.
 const FAN_IN: usize = if cfg!(test) { 3 } else { 16 };
-/// The highest merge level. A run of this level describes 65,536 objects (a week at the default interval), and has a 5
-/// MB manifest.
+/// The maximum number of times that index segments are merged. A fully merged segment covers 65,536 log objects (a week
+/// at the default interval), and has a 5 MB manifest.
 const LEVEL_MAX: u64 = 3;
-/// The limit of keys in a merged run (1.6 GB), because new objects are not indexed during a merge.
+/// The maximum number of keys in a merged index segment (1.6 GB). The limit keeps merges short, because new objects are
+/// not indexed during a merge.
 const MERGED_KEYS_MAX: u64 = 1 << 27;
 
 impl Repository {
-    /// Indexes the objects of this listing that no run describes, except for the last few.
+    /// Adds the unindexed objects in `log` to the index, and merges index segments. The newest few objects stay
+    /// unindexed until they fill a segment.
     pub(crate) async fn update_index(
         &self,
         log: &[(u64, u64)],
@@ -34,15 +37,16 @@ impl Repository {
             objects.truncate(objects.partition_point(|(_, end)| *end < last) + 1);
             for objects in objects.chunks(FAN_IN) {
                 let previous = runs.iter().find(|run| run.last + 1 == next);
-                // Defer a partial run only if it directly follows another run at the end of the log. The first frontier
-                // must be fetched before it is pruned, and readers do not list an object that begins within a run.
+                // Postpone an incomplete index segment only if it is at the end of the log and directly follows an
+                // existing segment. Any other segment is written now, because the nodes could prune the Merkle frontier
+                // that it starts from, and because readers would miss an unindexed object that overlaps a segment.
                 let can_wait = previous.is_some() && objects[0].0 == next && stored.last() == Some(last);
                 if can_wait && objects.len() < FAN_IN {
                     break;
                 }
                 let end = last.min(objects[objects.len() - 1].1);
                 let run = self.add_run((next, end), objects, previous, fetch_frontier).await;
-                // one corrupt object must not stop the indexing of later ones
+                // Skip a segment with a corrupt log object, so that later objects are still indexed.
                 runs.extend(RepositoryFault::skip_if_corrupt(run)?);
                 next = end + 1;
             }
@@ -51,14 +55,16 @@ impl Repository {
         while let Some(start) = runs.windows(FAN_IN).position(can_merge) {
             let merged = self.merge(&runs[start..start + FAN_IN]).await?;
             for replaced in runs.splice(start..start + FAN_IN, [merged]).collect::<Vec<_>>() {
-                // Ignore errors: the storage may forbid deletion, and readers skip replaced runs.
+                // Ignore errors, because the storage may forbid deletion and readers skip replaced index segments
+                // anyway.
                 drop(self.delete_run(&replaced).await);
             }
         }
         Ok(())
     }
 
-    /// Deletes the runs whose objects have expired, and those that no longer match the log. The latter are then rebuilt.
+    /// Deletes the index segments whose log objects have all expired. Also deletes segments that no longer match `log`,
+    /// so that the next index update rebuilds them.
     pub(crate) async fn remove_stale_runs(&self, log: &[(u64, u64)]) -> Result<(), RepositoryFault> {
         let first = log.first().map_or(u64::MAX, |(first, _)| *first);
         let (runs, replaced) = self.runs().await?;
@@ -142,7 +148,7 @@ impl Repository {
         Ok(self.get_decoded::<Frontiers>(&frontiers_path(tree)).await?.remove(&run.size_after))
     }
 
-    /// Merges consecutive runs into one, holding about one page of each input in memory.
+    /// Merges consecutive index segments into one, holding about one page of each input in memory.
     async fn merge(&self, runs: &[IndexRun]) -> Result<IndexRun, RepositoryFault> {
         let merged = IndexRun {
             first: runs[0].first,

@@ -21,7 +21,8 @@ use crate::source::{BackupNode, BatchRecordStream, ClusterIdentity, NodeReport, 
 
 const LEDGER_NAME: &str = "venue";
 
-/// The cluster that sent a batch or a snapshot, and whether it had an incarnation then.
+/// The origin of a batch or a snapshot: the id of the simulated cluster that sent it, and whether that cluster had an
+/// incarnation id at the time.
 pub(super) type Sender = (u8, bool);
 
 #[derive(Debug)]
@@ -33,8 +34,8 @@ pub(super) struct ModelCluster {
     earliest_batch: u64,
 }
 
-/// Returns the true simulated time at which a batch was sequenced. The model stores it in `epoch`, which backups do not
-/// read.
+/// Returns the simulated time at which a batch was sequenced, unaffected by clock jumps. The simulation stores this
+/// time in the head's `epoch` field, which backups do not read.
 pub(super) const fn true_time_ms(head: &Head) -> u64 {
     head.epoch
 }
@@ -127,7 +128,8 @@ impl BackupSimulation {
         }
     }
 
-    /// Restores a second cluster from a batch of the first, at the same addresses. Batch 0 creates an empty ledger.
+    /// Simulates a restore: creates a second cluster from the first cluster's history up to `batch`, at the same
+    /// addresses. Batch 0 creates an empty ledger.
     fn restore(&mut self, batch: u64) {
         let has_incarnation = self.clusters[0].has_incarnation || self.random_below(2) == 0;
         let heads = self.clusters[0].heads[..=usize::try_from(batch).unwrap()].to_vec();
@@ -208,8 +210,8 @@ impl BackupNode for ModelNode {
     async fn snapshot(&self, _: wire::BackupRequest) -> Result<SnapshotStream, Problem> {
         let parts = self.query_cluster(|cluster| Ok(cluster.snapshot()))?;
         let mut simulation = self.shared.get();
-        // Restore at the worst time: the snapshot comes from the old cluster, and the new cluster starts exactly where
-        // the repository ends.
+        // Simulate a restore during the snapshot, which is the hardest case to detect: the snapshot comes from the old
+        // cluster, and the new cluster starts at the last backed-up batch.
         if simulation.restores_at_next_snapshot && simulation.clusters.len() == 1 {
             let end = simulation.restore_points.keys().last().copied().unwrap_or_default();
             simulation.restore(end);

@@ -1,5 +1,5 @@
-//! In-memory object storage with fault injection. It observes every write, and updates the naive model with the batches
-//! that have been backed up.
+//! In-memory object storage with fault injection, for the backup simulation. Each backed-up batch is also recorded in
+//! the test's reference model.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -42,12 +42,13 @@ struct ProcessState {
 
 #[derive(Debug)]
 pub(super) struct ModelStorage {
-    /// Each object, and when it was written.
+    /// The content and modification time (in Unix milliseconds) of each object, keyed by name.
     objects: BTreeMap<String, (Bytes, u64)>,
     processes: Vec<ProcessState>,
     pub(super) flaky_until: Instant,
     pub(super) outage_until: Instant,
-    /// The processes that have modified objects other than claims and pins, in order.
+    /// The indexes of the simulated processes that have modified backup data, in chronological order. Writes under
+    /// `writers/` and `readers/`, which hold only locks, are ignored.
     writers: Vec<usize>,
     last_claimant: Option<usize>,
     heads: Vec<Head>,

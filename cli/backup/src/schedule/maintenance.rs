@@ -1,4 +1,5 @@
-//! Keeps the log complete and searchable, and tells the ledger what it may prune. New batches never wait for this work.
+//! Background maintenance of the repository's log: backfills missing batches, updates the index, and tells the ledger
+//! which batches are archived. Backfilling and indexing never delay the backup of new batches.
 
 use std::convert::Infallible;
 use std::sync::atomic::Ordering;
@@ -17,12 +18,13 @@ use crate::RepositoryFault;
 use crate::log::{LogEnd, batches_of};
 use crate::source::{BackupNode, NodeReport};
 
-/// The number of log intervals between two maintenance rounds.
+/// The minimum pause between two maintenance runs, as a multiple of the log backup interval.
 const LOG_INTERVALS_PER_ROUND: u32 = 3;
-/// The minimum ratio of the pause between maintenance rounds to the time spent listing the log, or spent in a failed
-/// round. Every round lists the whole log.
+/// Throttles maintenance, which lists the whole log on every run. The pause after a run is at least this multiple of
+/// the listing time, or of the run's duration if the run failed.
 const PAUSE_FACTOR: u32 = 10;
-/// Limits the pause after a round that spent its time waiting for the storage.
+/// The maximum duration of a failed maintenance run that counts towards the pause before the next run. The cap prevents
+/// a very long pause after a storage outage.
 const FAILURE_COST_MAX: Duration = Duration::from_secs(6);
 
 impl<N: BackupNode> BackupJob<N> {
@@ -40,15 +42,16 @@ impl<N: BackupNode> BackupJob<N> {
         }
     }
 
-    /// Runs one maintenance round, and returns how long listing the log took. `checked_gaps` holds the gaps in the log
-    /// at the last check of the index.
+    /// Backfills missing batches and updates the index, and returns how long listing the log took. `checked_gaps`
+    /// caches the gaps in the log, so that the index is checked for stale segments only when the gaps change.
     pub(super) async fn run_maintenance(
         &self,
         checked_gaps: &mut Option<BatchSet>,
     ) -> Result<Duration, RepositoryFault> {
         let (started, newest) = (Instant::now(), self.metrics.borrow().last_batch);
         let mut log = self.refresh_contents(newest).await?;
-        // time spent waiting for failed storage says nothing about the cost of the next listing
+        // Count at most 1 ms per listed object, so that time spent waiting out a storage outage does not lengthen the
+        // next pause.
         let listing_time = started.elapsed().min(Duration::from_millis(saturating::to_u64(log.len())));
         let missing = self.repository.missing_batches(&self.plan, &log, newest, self.clock.unix_millis()).await?;
         let mut still_missing = missing.clone();
@@ -66,21 +69,23 @@ impl<N: BackupNode> BackupJob<N> {
             self.repository.remove_stale_runs(&log).await?;
             *checked_gaps = gaps;
         }
-        // An object beyond `newest` may come from a write that seemed to fail, and will be replaced by a longer object.
+        // Do not index log objects beyond batch `newest`. They may come from a write that seemed to fail, and may still
+        // be replaced by a longer object.
         log.retain(|(_, last)| *last <= newest);
         self.repository.update_index(&log, &async |size| self.fetch_frontier(size).await).await?;
         backfilled.map(|()| listing_time)
     }
 
-    /// Fetches the Merkle frontier at the start of a contiguous range of the log. Without that frontier, receipts for
-    /// the range need a running cluster.
+    /// Fetches from a node the frontier of the Merkle tree with `size` leaves. The index stores it so that receipts can
+    /// be built without a running cluster.
     async fn fetch_frontier(&self, size: u64) -> Option<MerkleFrontier> {
         let peaks = assembly::peaks(size).collect();
         let (_, hashes) = self.with_any_node(0, async |node: &N| Ok(node.subtrees(&peaks).await?)).await.ok()?;
         assembly::frontier(size, &hashes)
     }
 
-    /// Lists the log, and publishes the result. Batches after `newest` may be stored meanwhile.
+    /// Lists the log objects, and publishes a new report of the repository's contents. Batches after `newest` are
+    /// carried over from the old report, because they may have been stored during the listing.
     async fn refresh_contents(&self, newest: u64) -> Result<Vec<(u64, u64)>, RepositoryFault> {
         let log = self.repository.list_log().await?;
         let report = self.repository.build_report(&log).await?;
@@ -146,8 +151,8 @@ impl<N: BackupNode> BackupJob<N> {
         Ok(())
     }
 
-    /// If the repository is the ledger's archive, reports to the ledger the contiguous range of stored batches that
-    /// ends at `end`.
+    /// Tells the ledger which batches are archived, namely the contiguous stored range that ends at `end`. Does nothing
+    /// unless the repository is the ledger's archive.
     pub(super) async fn confirm_archived_batches(
         &self,
         node: &N,

@@ -17,7 +17,8 @@ pub(super) fn read(path: &Path) -> Result<String, String> {
     if file.limit() == 0 {
         return Err("the file is larger than 64 KiB: specify a file of NAME=VALUE lines".to_owned());
     }
-    // A pipe can be read only once. A regular file may have been saved as UTF-16.
+    // Read a regular file again with encoding detection, because it may be UTF-16. For a pipe, use the bytes already
+    // read.
     let text = if path.is_file() { seams::files::read_text(path) } else { std::io::read_to_string(bytes.as_slice()) };
     text.map_err(|fault| fault.to_string())
 }
@@ -87,7 +88,8 @@ fn without_comment(text: &str) -> &str {
     before_marks.find(|before| before.ends_with([' ', '\t'])).unwrap_or(text)
 }
 
-/// Refuses `${…}`, `$(…)` and `$NAME`. Any other dollar sign is taken to be part of a password.
+/// Rejects shell expansion syntax: `${…}`, `$(…)` and `$NAME`. Any other dollar sign is treated as a literal character
+/// of a password.
 fn refuse_expansion(after_dollar: &str) -> Result<(), &'static str> {
     let word = after_dollar.split(|it: char| !it.is_ascii_alphanumeric() && it != '_').next().unwrap_or_default();
     if after_dollar.starts_with(['{', '(']) || is_variable_name(word) {

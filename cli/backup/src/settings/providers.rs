@@ -42,7 +42,8 @@ impl Provider {
             || matches!((self, name), (Self::Google, "SERVICE_ACCOUNT") | (Self::Azure, "IDENTITY_ENDPOINT"))
     }
 
-    /// Applies the provider's variables to its builder. Of two synonyms, the later one wins.
+    /// Creates a client builder from the provider's variables. If two variables set the same option, the later one in
+    /// alphabetical order wins, except that `SERVICE_ACCOUNT` has the lowest priority.
     fn configure<B: Default, K: FromStr>(self, settings: &StorageSettings, set: impl Fn(B, K, String) -> B) -> B {
         let mut variables: Vec<_> = settings.0.iter().filter(|(name, _)| self.reads_variable(name)).collect();
         variables.sort_by_key(|(name, _)| *name != "SERVICE_ACCOUNT");
@@ -109,7 +110,8 @@ impl<'a> Bucket<'a> {
         local.0.retain(|name, value| !names_file(name) || Path::new(value).exists());
         local.0.insert(format!("{}DISABLE_SYSTEM_CERTIFICATES", self.provider.prefix()), "true".to_owned());
         if self.provider == Provider::Google && !self.has_credentials(&local) {
-            // Do not build a client, because the builder would fall back to the current user's credentials.
+            // Check only the endpoint settings. Building a Google client without credentials would fall back to the
+            // current user's credentials.
             return self.check_addresses(&local).map_err(StorageSettingsFault);
         }
         self.client(&local).map(drop)
@@ -119,7 +121,8 @@ impl<'a> Bucket<'a> {
         self.check_addresses(settings).map_err(StorageSettingsFault)?;
         let connector = Connector { authorities: load_ca_certificates(settings)? };
         let store = self.build(settings, connector).map_err(|fault| {
-            // the library quotes a value that it cannot parse, but does not name the variable
+            // Replace each quoted value in the library's error with its variable's name, which hides secrets and
+            // identifies the invalid variable.
             let reason = settings
                 .0
                 .iter()
@@ -132,7 +135,8 @@ impl<'a> Bucket<'a> {
         Ok(PrefixStore::new(store, self.path))
     }
 
-    /// Refuses values that the library accepts, but from which it cannot build a request.
+    /// Checks the region and the endpoint URL, because the storage library accepts values from which it later cannot
+    /// build a request.
     fn check_addresses(&self, settings: &StorageSettings) -> Result<(), String> {
         let is_s3 = self.provider == Provider::S3;
         if let Some((name, region)) = settings.first_set(&["AWS_REGION", "AWS_DEFAULT_REGION"])
@@ -144,7 +148,7 @@ impl<'a> Bucket<'a> {
         let Some((name, endpoint)) = self.endpoint(settings) else { return Ok(()) };
         let allow_http = format!("{}ALLOW_HTTP", self.provider.prefix());
         let is_true = |value: &str| ["1", "true", "on", "yes", "y"].contains(&value.to_ascii_lowercase().as_str());
-        // the clients for Google and for Azure's emulator allow HTTP by default
+        // The clients for Google Cloud Storage and for the Azure emulator allow plain HTTP by default.
         let default = self.provider == Provider::Google
             || (!is_s3 && settings.get("AZURE_STORAGE_USE_EMULATOR").is_some_and(is_true));
         let has_valid_port =
@@ -158,8 +162,8 @@ impl<'a> Bucket<'a> {
     }
 
     fn build(&self, settings: &StorageSettings, connector: Connector) -> object_store::Result<Box<dyn ObjectStore>> {
-        // These are the quick retries within one attempt. They stop before a request can time out, and `with_retries`
-        // handles timeouts.
+        // Limit the library's own retries to less than one request timeout. `with_retries` handles timeouts and longer
+        // outages.
         let retry = RetryConfig { max_retries: 5, retry_timeout: Duration::from_secs(20), ..RetryConfig::default() };
         Ok(match self.provider {
             Provider::S3 => {
@@ -184,10 +188,11 @@ fn is_printable_word(text: &str) -> bool {
     !text.is_empty() && text.chars().all(|it| it.is_ascii_graphic())
 }
 
-/// Uploads carry a checksum by default, because a bucket with Object Lock refuses them otherwise.
+/// Creates an S3 client builder. Upload checksums are enabled by default, because a bucket with Object Lock requires
+/// them.
 fn s3_builder(settings: &StorageSettings) -> AmazonS3Builder {
     let mut settings = settings.clone();
-    // The AWS tools use this setting for servers that do not support checksums.
+    // Honour the setting with which the AWS tools disable checksums for servers that do not support them.
     let is_checksum_disabled =
         settings.get("AWS_REQUEST_CHECKSUM_CALCULATION").is_some_and(|it| it.eq_ignore_ascii_case("when_required"));
     let algorithm =

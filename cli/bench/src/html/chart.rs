@@ -11,9 +11,10 @@ use plotters::prelude::*;
 const CHART_SIZE: (u32, u32) = (560, 270);
 /// The font size in SVG units. The backend draws text slightly smaller.
 const FONT_SIZE: u32 = 15;
-/// Lines with at most this many points show each of them as a dot.
+/// The maximum number of dots on a chart line. A line with more points is drawn without dots.
 const DOTS_MAX: usize = 12;
-/// Colours that people with any kind of colour vision can tell apart (Okabe and Ito, 2008), in the order of their use.
+/// The line colours, in the order in which they are assigned. The palette is safe for colour-blind readers (Okabe and
+/// Ito, 2008).
 const COLORS: [RGBColor; 7] = [
     RGBColor(0, 114, 178),
     RGBColor(213, 94, 0),
@@ -38,7 +39,7 @@ pub struct ChartLine {
 }
 
 impl ChartLine {
-    /// A line through these points. The legend shows its name.
+    /// Creates a line through `points`, labelled `name` in the legend.
     pub fn new(name: impl Into<String>, points: Vec<(f64, f64)>) -> Self {
         Self { name: name.into(), points }
     }
@@ -105,7 +106,7 @@ impl Chart {
         self.lines.iter().zip(COLORS.iter().copied().cycle())
     }
 
-    /// The chart as SVG.
+    /// Renders the chart as SVG.
     pub(super) fn to_svg(&self) -> String {
         let mut text = String::new();
         self.draw(&SVGBackend::with_string(&mut text, CHART_SIZE).into_drawing_area())
@@ -170,7 +171,7 @@ impl Chart {
     }
 }
 
-/// A colour in CSS.
+/// Formats a colour as a CSS `rgb()` value.
 pub(super) fn css_color(RGBColor(red, green, blue): RGBColor) -> String {
     format!("rgb({red},{green},{blue})")
 }

@@ -1,4 +1,5 @@
-//! The open-loop workload. One task owns the schedule and the pool of pairs, and spawns a task for each settlement.
+//! The open-loop workload, which starts settlements at a fixed rate. One dispatcher task assigns each settlement to an
+//! idle pair of parties, and spawns a task to run it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,11 +14,11 @@ use crate::meter::Meter;
 use crate::pool::WorkerPool;
 use crate::schedule::Schedule;
 
-/// How long an arrival waits for an idle pair before it counts as pushed back. Clients that wait longer than a second would
-/// not call the ledger available.
+/// How long a scheduled settlement waits for an idle pair of parties before it is dropped and counted as pushed back.
+/// Real clients would regard a wait of more than a second as an outage.
 const ARRIVAL_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// A pair and its context. They stay together, so that one connection carries all settlements of the pair.
+/// A pair of trading parties, with the client connection that carries all of the pair's settlements.
 struct AssignedPair {
     pair: TradingPair,
     trade_context: Arc<TradeContext>,
@@ -25,7 +26,8 @@ struct AssignedPair {
 
 type FinishedSettlement = (AssignedPair, Instant, Result<(), TradeFault>);
 
-/// Runs until every settlement scheduled before `begin + duration` has finished or was pushed back.
+/// Runs the open-loop workload until every settlement scheduled before `begin + duration` has finished or been dropped
+/// because it could not start.
 pub(super) async fn run(
     pairs: Vec<TradingPair>,
     trade_contexts: &[Arc<TradeContext>],
@@ -52,9 +54,9 @@ pub(super) async fn run(
             Instant::now() + ARRIVAL_WAIT_MAX
         };
         tokio::select! {
-            // cancelling loses nothing: a finished task stays in the set until it is taken
+            // Cancelling this branch loses nothing, because a finished task stays in the `JoinSet` until it is joined.
             Some(finished) = dispatcher.running.join_next() => dispatcher.on_finished(finished),
-            // Cancelling the timer loses nothing, because due arrivals are handled below.
+            // Cancelling the timer loses nothing, because all due settlements are queued after the `select!`.
             () = sleep_until(next) => {}
         }
         let now = Instant::now();
@@ -67,12 +69,12 @@ pub(super) async fn run(
     dispatcher.close();
 }
 
-/// Assigns scheduled arrivals to idle pairs, and tracks the running settlements.
+/// Assigns scheduled settlements to idle pairs of parties, and tracks the settlements in flight.
 struct Dispatcher<'a> {
     pool: WorkerPool<AssignedPair>,
     running: JoinSet<FinishedSettlement>,
     meter: Arc<Meter>,
-    /// Settlements per arrival.
+    /// The number of settlements that start together at each scheduled time.
     settlements_per_arrival: u64,
     summary: &'a mut TradingSummary,
 }
@@ -83,7 +85,8 @@ impl Dispatcher<'_> {
         self.pool.enqueue_arrival(due);
     }
 
-    /// Drops the arrivals that have waited too long, and starts the remaining arrivals while there are idle pairs.
+    /// Drops the queued settlements that have waited too long, and starts the others while there are idle pairs of
+    /// parties.
     fn dispatch(&mut self) {
         let now = Instant::now();
         while let Some(due) = self.pool.pop_timed_out(now) {
@@ -97,8 +100,8 @@ impl Dispatcher<'_> {
         }
     }
 
-    /// Handles a finished settlement. The pair returns to the pool after a success or a refusal, and is retired after
-    /// any other failure.
+    /// Handles a finished settlement. After a success or a refusal, the pair of parties becomes available for the next
+    /// settlement. After any other failure, the pair stops trading.
     fn on_finished(&mut self, finished: Result<FinishedSettlement, JoinError>) {
         match finished {
             Ok((assigned, _, Ok(()))) => self.pool.release(assigned),

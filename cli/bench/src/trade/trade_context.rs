@@ -53,8 +53,8 @@ impl TradingPair {
     }
 }
 
-/// Selects the proposer and the direction of the assets for one settlement. After four rounds, all assets are back with
-/// their first owners and all positions are merged.
+/// The roles in one trade between a pair of parties: who proposes, and which asset each party pays. The roles repeat
+/// every four trades, after which all assets are back with their first owners and all positions are merged.
 #[derive(Debug, Clone, Copy)]
 struct TradeRound {
     proposer: usize,
@@ -74,7 +74,7 @@ impl TradeRound {
     }
 }
 
-/// The client, meter and settings that the pairs on one connection share.
+/// The client, metrics recorder and settings that are shared by all trading pairs on one connection.
 #[derive(Debug)]
 pub(super) struct TradeContext {
     pub(super) client: Client,
@@ -88,9 +88,9 @@ pub(super) struct TradeContext {
 }
 
 impl TradeContext {
-    /// Runs one settlement, or as many as one transaction carries. `started_at` is the actual or scheduled start. If no
-    /// node accepts the first transaction within `retry_timeout`, this fails with [`TradeFault::Refused`] and leaves
-    /// the pair unchanged.
+    /// Runs one trade between a pair of parties, which consists of `settlements_per_transaction` settlements.
+    /// `started_at` is the actual or scheduled start. If no node accepts the first transaction within `retry_timeout`,
+    /// this fails with [`TradeFault::Refused`] and leaves the pair unchanged.
     pub(super) async fn settle_once(
         &self,
         pair: &mut TradingPair,

@@ -29,7 +29,7 @@ async fn open_market(client: &Client, steps: SettlementSteps, has_hot_party: boo
     Market::open(client, options).await.unwrap()
 }
 
-/// Offers 50 settlements per second, two in each arrival.
+/// Runs an open-loop workload of 50 settlements per second, which arrive two at a time.
 async fn run_open_loop(market: Market, client: &Client) -> (TradingSummary, Report) {
     let meter = Arc::new(Meter::default());
     let begin = Instant::now();

@@ -1,4 +1,4 @@
-//! The addresses and the command line of each process.
+//! Assigns the addresses and builds the command line of each process of a local cluster.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -27,7 +27,8 @@ impl LocalCluster {
         let defaults = if options.prefers_default_ports { default_ports(options) } else { None };
         let ports = match defaults.filter(|defaults| self.ports.try_reserve(defaults)) {
             Some(defaults) => {
-                // reserved early, so that the default endpoints and the default web UI lead to the same ledger
+                // Also reserve the desk's default port, so that the default web UI address and the default node
+                // addresses always belong to the same local cluster.
                 self.ports.try_reserve(&[super::desk::DEFAULT_PORT]);
                 defaults
             }
@@ -43,13 +44,14 @@ impl LocalCluster {
         Ok(keys)
     }
 
-    /// Arguments that secure a process's connections; empty without certificates.
+    /// Issues a certificate for a process, and returns the process's TLS flags. Returns no flags if the cluster does
+    /// not use TLS.
     pub(super) fn tls_arguments(&self, role: Role, name: &str) -> Result<Vec<String>, LocalFault> {
         self.certificates.as_ref().map_or(Ok(Vec::new()), |certificates| certificates.issue_for_process(role, name))
     }
 
-    /// Returns the listen address of a process that advertises `port`. With emulated sites, the relay listens on `port`
-    /// and forwards to another port.
+    /// Returns the listen address of a process that advertises `port`. If a wide-area network is emulated, the
+    /// emulating proxy listens on `port`, and the process listens on another port.
     fn listen_address(&mut self, port: u16, position: usize) -> Result<String, LocalFault> {
         let advertised = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let Some(relay) = &mut self.relay else { return Ok(advertised.to_string()) };
@@ -156,7 +158,7 @@ impl LocalCluster {
     }
 }
 
-/// The date in UTC, as `--accept-clock` takes it.
+/// Returns today's UTC date in the format that `--accept-clock` expects.
 fn today() -> String {
     humantime::format_rfc3339_seconds(SystemTime::now())
         .to_string()
@@ -165,7 +167,7 @@ fn today() -> String {
         .collect()
 }
 
-/// The public key of a key file, which is created if it does not exist.
+/// Loads the private key in `file`, generating the file if it does not exist, and returns the public key.
 pub(super) fn load_or_create_key(file: &Path) -> Result<Party, LocalFault> {
     let key = if file.exists() {
         Key::load(file)?
@@ -203,7 +205,7 @@ mod tests {
             let processes = || cluster.nodes.iter().chain(&cluster.validators).chain(&cluster.provers);
             let addresses: BTreeSet<&String> =
                 processes().flat_map(|process| [&process.address, &process.http_address]).collect();
-            // a prover has only one address
+            // Each node and validator has two addresses, and each prover has one.
             assert_eq!(addresses.len(), 2 * 5 + 2 * 16 + 4);
         }
     }

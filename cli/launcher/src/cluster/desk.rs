@@ -63,7 +63,7 @@ impl LocalCluster {
         Ok(LocalDesk { web_ui_url: format!("{scheme}://{http_address}/#token={token}"), http_address, token_file })
     }
 
-    /// The desk's data directory, which exists from its first start on.
+    /// The desk's data directory, which is created when the desk first starts.
     pub fn desk_directory(&self) -> PathBuf {
         self.directory.join("desk")
     }

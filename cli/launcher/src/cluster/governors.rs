@@ -15,8 +15,8 @@ use super::{LocalCluster, START_TIMEOUT};
 use crate::fault::LocalFault;
 use crate::status::connect_admin;
 
-/// The required number of governor signatures per change, and of validator certificates per bundle. Two is the minimum
-/// at which no single key suffices.
+/// The required number of governor signatures per change, and of validator certificates per bundle. Requiring two means
+/// that one stolen key is not enough.
 const REQUIRED_SIGNATURES: u16 = 2;
 
 impl LocalCluster {
@@ -26,7 +26,8 @@ impl LocalCluster {
         (1..=REQUIRED_SIGNATURES).map(|number| self.directory.join(format!("governor-{number}.key"))).collect()
     }
 
-    /// Appoints two governors, and requires two certificates. A ledger that has governors stays as it is.
+    /// Appoints two governors, and requires two validator certificates per bundle. Does nothing if the ledger already
+    /// has governors.
     ///
     /// # Errors
     /// If the cluster has no validator process, a key cannot be stored, or the change does not take effect in time.
@@ -45,7 +46,7 @@ impl LocalCluster {
             load_or_create_key(&file)?;
             keys.push(Key::load(&file)?);
         }
-        // an election may be in progress
+        // Retry until the timeout, because a leader election may be in progress.
         while let Err(problem) = self.appoint_governors(&client, &keys).await {
             if started.elapsed() > START_TIMEOUT {
                 return Err(LocalFault::Refused(format!("the governors could not be appointed: {problem}")));

@@ -16,7 +16,8 @@ use crate::cli::endpoints::{AdminConnection, Endpoints, LedgerConnection};
 use crate::cli::progress;
 use crate::cli::text::{CommandOutput, format_size};
 
-/// The minimum transfer rate. At a lower rate, reading one piece would exceed the node's timeout for slow readers.
+/// The lowest value of `--bytes-per-second`. At a lower rate, reading one message of the backup stream would exceed the
+/// node's timeout for slow readers.
 const BYTES_PER_SECOND_MIN: u64 = 64 * 1024;
 const STALE_WARNING: &str = "no endpoint could confirm with a majority that it is up to date, so this backup may be missing acknowledged \
  transactions. Compare the nodes with `seriatim admin status`, and back up the node that is furthest ahead";
@@ -43,7 +44,7 @@ pub(super) async fn take(endpoints: &Endpoints, arguments: &BackupArguments) -> 
     let interrupted = || BackupFault::Interrupted { directory: arguments.directory.clone() };
     let received = tokio::select! {
         received = receive(endpoints, arguments, &mut writer) => received,
-        // The files written so far stay on disk, as the error message explains.
+        // On a stop signal, cancel the download. The files written so far stay on disk, as the error message explains.
         () = crate::cli::signals::stop_requested(false) => Err(interrupted()),
     };
     let warning = received?;
@@ -57,9 +58,8 @@ pub(super) async fn take(endpoints: &Endpoints, arguments: &BackupArguments) -> 
     Ok(CommandOutput { text: summary(&manifest, arguments), json })
 }
 
-/// Opens a backup stream, preferably from a node that has applied every acknowledged transaction. If the majority is
-/// lost, no node can confirm that, but a backup matters most then, so a surviving node is used and a warning is
-/// returned.
+/// Opens a backup stream from a node that confirms it is up to date. If no node can confirm this because the quorum is
+/// lost, uses any surviving node and also returns a warning.
 async fn open_stream(endpoints: &Endpoints) -> Result<(Streaming<wire::BackupPart>, Option<&'static str>), Problem> {
     let request = |mut admin: AdminConnection| async move { admin.backup(wire::BackupRequest::default()).await };
     let has_unconfirmed_node = &Cell::new(false);
@@ -82,7 +82,7 @@ async fn open_stream(endpoints: &Endpoints) -> Result<(Streaming<wire::BackupPar
     }
 }
 
-/// Returns a warning if the backup may be stale.
+/// Streams a backup from a node into `writer`. Returns a warning if the backup may be stale.
 async fn receive(
     endpoints: &Endpoints,
     arguments: &BackupArguments,

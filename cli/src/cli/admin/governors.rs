@@ -29,7 +29,7 @@ pub(super) use status::governance_report;
 pub(in crate::cli) use status::membership_commands;
 pub(super) use submit::{SubmitArguments, submit};
 
-/// Builds the error for a refused change. `reason` should include the remedy.
+/// Builds the error for a configuration change that is refused. `reason` should include the remedy.
 fn refusal(reason: impl ToString) -> Problem {
     Problem::new(ProblemKind::MembershipUnsafe, reason.to_string())
 }

@@ -1,4 +1,4 @@
-//! `seriatim admin log-level`.
+//! `seriatim admin log-level`: shows or changes the log level of running processes.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `seriatim admin reapply`: relays the policy changes that a restore has undone.
+//! `seriatim admin reapply`: resubmits the signing policy changes that a restore has undone.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -110,8 +110,8 @@ fn read_changes(path: &Path) -> Result<Vec<SignedPolicyChange>, Problem> {
     Ok(files.iter().map(|file| read_changes(file)).collect::<Result<Vec<_>, _>>()?.concat())
 }
 
-/// Searches the backup repository for lost policy changes, starting at the restore point. Without a restore hold, the
-/// whole repository is searched.
+/// Searches the backup repository for signing policy changes made after the restore point. If the node reports no
+/// restore point, the whole repository is searched.
 async fn find_lost_changes(
     endpoints: &Endpoints,
     location: &str,
@@ -132,7 +132,8 @@ async fn relay_changes(endpoints: &Endpoints, changes: Vec<Bytes>) -> Result<wir
         async move { admin.reapply(request).await }
     };
     match endpoints.request(send).await {
-        // one party's oversized history must not keep the others from being relayed
+        // Report an oversized request as a refusal for this party only, so that the other parties' changes are still
+        // submitted.
         Err(problem) if problem.kind == ProblemKind::MessageTooLarge => {
             let refusal = "there are too many changes for one request: have the party sign a new change".to_owned();
             Ok(wire::ReapplyResponse { refusal, ..Default::default() })

@@ -1,4 +1,5 @@
-//! `seriatim admin scrub`, and the line about scrubbing in `admin status`.
+//! `seriatim admin scrub`, which verifies the checksums of the nodes' stored data, and the scrub summary in
+//! `admin status`.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -23,7 +24,8 @@ const PROGRESS_LINE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Verify the checksums of everything that the nodes store, and wait for the result
 ///
-/// Nodes also scrub in the background, and repair corrupt tables from their peers. Interrupting the command does not stop the pass.
+/// Nodes also scrub in the background, and repair corrupt tables from their peers. Interrupting the command does not
+/// stop the scrub.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Exit codes: 0 no corruption, 1 corruption was found or a node could not be checked.")]
 pub(super) struct ScrubArguments {
@@ -90,8 +92,8 @@ struct ScrubbedCluster<'a> {
 }
 
 impl ScrubbedCluster<'_> {
-    /// Returns the address at which to contact a member. A single configured endpoint is preferred for its node,
-    /// because the advertised address may not be reachable from here.
+    /// Returns the address at which to contact a member. If the user gave a single endpoint and it leads to this
+    /// member, that endpoint is used, because the advertised address may not be reachable from this machine.
     fn address_of<'a>(&'a self, member: &'a wire::Member) -> &'a str {
         match self.endpoints.addresses.as_slice() {
             [only] if member.node == self.contacted_node.node => only,
@@ -163,7 +165,8 @@ impl ScrubbedCluster<'_> {
 impl NodeScrub<'_> {
     fn final_result(&self) -> Option<ScrubResult> {
         let status = &self.status;
-        // A repair interrupts the scrub, and may finish before the next poll.
+        // Treat an increased count of corruption incidents as a finding too, because a repair interrupts the scrub and
+        // may clear its findings before the next poll.
         let has_new_finding = status.incidents > self.initial_incidents || status.is_repairing;
         let is_complete = status.last_pass >= self.scrub_number;
         if (has_new_finding || is_complete) && !status.findings.is_empty() {

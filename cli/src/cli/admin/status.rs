@@ -1,4 +1,4 @@
-//! `seriatim admin status` and `members`.
+//! The `seriatim admin status` and `seriatim admin members` commands, which report the cluster's state and membership.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -35,13 +35,15 @@ pub(super) async fn request_node_status(
     admin.get_status(wire::GetStatusRequest {}).await
 }
 
-/// A node's status. Waits briefly for a cluster that is forming, whose members and protocol version are about to change.
+/// Fetches a node's status. If the cluster is still forming, waits briefly first, because its members and protocol
+/// version are about to change.
 async fn status_once_formed(endpoints: &Endpoints) -> Result<wire::NodeStatus, Problem> {
     let status = endpoints.request(request_node_status).await.map_err(as_read_failure)?;
     if is_repairing(&status) || (status.applied_index > 0 && status.health != Health::Forming.to_string()) {
         return Ok(status);
     }
-    // A node delays this read until its cluster has formed. If the read fails, the status shows why.
+    // Wait for the cluster to form by sending a linearizable read, which blocks until the cluster has formed. Ignore a
+    // failure, because the status fetched below shows the cause.
     let request =
         wire::GetGovernanceRequest { first_change: None, consistency: Some(Consistency::Linearizable.into()) };
     drop(endpoints.request(|mut ledger: LedgerConnection| async move { ledger.get_governance(request).await }).await);
@@ -67,7 +69,7 @@ pub(super) async fn status(endpoints: &Endpoints) -> Result<CommandOutput, Probl
     });
     let (mut statuses, governance) = tokio::join!(join_all(others), governance_report(endpoints, contacted_node));
     fill_in_unreachable(endpoints, &mut statuses).await;
-    // a node outside any cluster knows no members
+    // If the contacted node belongs to no cluster and so lists no members, show only its own status.
     let statuses = if statuses.is_empty() {
         vec![(lone_member(&contacted_status), Ok(contacted_status.clone()))]
     } else {
@@ -92,7 +94,7 @@ async fn fill_in_unreachable(
         return;
     }
     let send = |mut admin: AdminConnection| async move { admin.get_cluster_status(wire::GetStatusRequest {}).await };
-    // if this fails too, as on older releases, the members are shown as unreachable
+    // If the node cannot relay the members' statuses, as on older releases, leave those members marked as unreachable.
     let Ok(collected) = endpoints.request(send).await else { return };
     for relayed in collected.members.into_iter().filter_map(|member| member.status) {
         let entry = statuses.iter_mut().find(|(member, status)| member.node == relayed.node && is_unreachable(status));
@@ -130,7 +132,7 @@ pub(super) async fn member_status(
     Err(Problem::new(ProblemKind::Unreachable, format!("found {unexpected_node} at {address}")))
 }
 
-/// The status of all members as JSON.
+/// Fetches the status of all cluster members, and returns it as JSON.
 pub(crate) async fn status_json(endpoints: &Endpoints) -> Result<Value, Problem> {
     status(endpoints).await.map(|output| output.json)
 }
@@ -257,7 +259,8 @@ fn coverage_text(coverage: &wire::Coverage) -> String {
     gaps.chain(archive).collect()
 }
 
-/// Whether pruning waits for provers. `None` if that makes no difference on this ledger.
+/// Describes whether pruning waits for provers. Returns `None` if waiting would have no effect, for example on a ledger
+/// that never prunes history.
 fn pruning_text(status: &wire::NodeStatus) -> Option<String> {
     let has_provers = status.proofs.as_ref().is_some_and(|proofs| !proofs.provers.is_empty());
     let (earliest_evidence, needed) = (status.earliest_evidence_batch, Protocol::PRUNING_WAITS);
@@ -292,7 +295,8 @@ fn references_text(status: &wire::NodeStatus) -> String {
     format!("remembered {period}; FORGOTTEN before batch {} ({until})", pruned.before_batch)
 }
 
-/// Describes whether, and from which batch, nodes refuse unknown peers and rolled-back disks.
+/// Formats the status line that shows whether the protection against unknown peers and rolled-back disks is active, and
+/// since which batch.
 fn peer_protection_text(status: &wire::NodeStatus) -> String {
     const LABEL: &str = "guards against strangers and old disks";
     match status.incarnation_first_batch {
@@ -353,7 +357,7 @@ fn node_row(member: &wire::Member, status: &wire::NodeStatus) -> Vec<String> {
     ]
 }
 
-/// The active protocol version, and the newest that the node supports if it differs.
+/// Formats the active protocol version, followed by the node's newest supported version if the two differ.
 fn protocol_text(status: &wire::NodeStatus) -> String {
     let first = u32::from(Protocol::FIRST.number());
     match (status.protocol.max(first), status.protocol_newest.max(first)) {

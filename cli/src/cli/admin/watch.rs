@@ -1,4 +1,5 @@
-//! `seriatim status --watch`: polls every member, and redraws the cluster's state. Only the first request can fail the command.
+//! `seriatim status --watch`: polls every member, and redraws the cluster's state. The command fails only if its first
+//! request fails.
 
 mod frame;
 
@@ -30,9 +31,10 @@ struct ClusterView {
     ledger: Option<ClusterId>,
     incarnation: Option<Vec<u8>>,
     members: Vec<wire::Member>,
-    /// The members that responded to the last poll.
+    /// The status of each member that responded to the last poll, by node id.
     statuses: BTreeMap<u64, wire::NodeStatus>,
-    /// The members that have ever responded directly. The others may be on an internal network.
+    /// The ids of the members that have responded to a direct request at least once. Other members may be reachable
+    /// only on an internal network.
     directly_reachable: BTreeSet<u64>,
     /// The time of the last successful poll, and the ledger's transaction count at that time.
     last_size: Option<(Instant, u64)>,
@@ -81,7 +83,8 @@ impl ClusterView {
         let (mut statuses, mut relay) = (BTreeMap::new(), None);
         for (address, status) in join_all(addresses.into_iter().map(send)).await.into_iter().flatten() {
             if head_of(&status).is_none_or(|head| *self.ledger.get_or_insert(head.cluster) == head.cluster) {
-                // behind a load balancer, the next response may come from another node
+                // Mark a member as directly reachable only if it responded at its own address, because a load balancer
+                // may route the next request to another node.
                 self.directly_reachable
                     .extend(self.members.iter().filter(|it| it.address == address).map(|it| it.node));
                 statuses.insert(status.node, status);
@@ -139,7 +142,7 @@ impl ClusterView {
         self.statuses.values().max_by_key(|status| (status.applied_index, status.node == status.leader))
     }
 
-    /// A node counts as the leader only if a majority of the voters follows it.
+    /// Returns the id of the node that a majority of the voters report as their leader, if any.
     fn leader(&self) -> Option<u64> {
         let voters = || self.members.iter().filter(|member| member.voter);
         let follower_count =

@@ -42,10 +42,11 @@ pub(in crate::cli) struct FindArguments {
     /// Find the settlement with this reference
     #[arg(long)]
     reference: Option<ReferenceForms>,
-    /// The party that gave the reference, if several parties have used it
+    /// The party that assigned the reference. Needed only if several parties have used the same reference
     #[arg(long, value_name = "PARTY")]
     of: Option<Party>,
-    /// Write the receipt to this file, for `seriatim verify receipt`. For a reference, it is that of the last transaction
+    /// Write the receipt to this file, for `seriatim verify receipt`. With --reference, the receipt is for the
+    /// settlement's last transaction
     #[arg(long, value_name = "FILE")]
     receipt: Option<PathBuf>,
     /// Write the proof, which includes the provers' attestations, to this file, for `seriatim verify proof`
@@ -58,7 +59,7 @@ pub(in crate::cli) struct FindArguments {
     endpoints: Endpoints,
 }
 
-/// The transactions that were found, in log order.
+/// The transactions that `seriatim backups find` found in the archive, in log order.
 struct SearchResult {
     /// The id of the settlement that the transactions belong to, if there is exactly one.
     subject: Option<Hash>,
@@ -117,7 +118,7 @@ impl FindArguments {
                         continue;
                     };
                     uses.push(format!("\n  {} in transaction {}", party.address(), event.transaction));
-                    // a pruned reference can be used for another payment
+                    // Distinguish payments by transaction id, because a reference can be reused after it is pruned.
                     let payment = event.terms.is_none().then_some(event.transaction);
                     settlements.insert((ProofFile::subject_of(event), payment), (event.terms, found.clone()));
                 }
@@ -250,8 +251,8 @@ impl FindArguments {
     }
 }
 
-/// Fetches the signed asset descriptions and policy statements for these transactions. Returns `None` if a policy
-/// statement is required but no node is available.
+/// Fetches the signed statements that a receipt for these transactions includes: asset descriptions and the parties'
+/// signing policies. Returns `None` if a signing policy is needed but no node is available.
 async fn fetch_signed_statements(
     proofs: &[TransactionProof],
     nodes: Option<&Client>,

@@ -1,4 +1,4 @@
-//! The connection over which backups read one node.
+//! A gRPC connection through which the backup process reads from one node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -49,8 +49,8 @@ impl RemoteNode {
         Ok(Self { address: address.to_owned(), access: access.only(address), api })
     }
 
-    /// Creates a fresh client on the same connection. The client has no cached ledger identity, because the repository
-    /// decides which ledger is correct.
+    /// Creates a new client on the existing connection. The client accepts any ledger, because the backup repository
+    /// does its own check that the node serves the right ledger.
     fn client(&self) -> Client {
         Client::builder()
             .node(Arc::clone(&self.api))
@@ -67,9 +67,11 @@ impl BackupNode for RemoteNode {
 
     async fn report(&self) -> Result<NodeReport, Problem> {
         let report = async {
-            // A direct call fails immediately if nothing is listening, whereas the client would retry.
+            // Check that the node is reachable with a direct RPC, which fails immediately, whereas `Client` would
+            // retry.
             self.api.get_cluster(wire::GetClusterRequest {}).await?;
-            // a node that is behind may not know its incarnation yet
+            // Do a linearizable read before fetching the cluster's identity, because a lagging node may not know its
+            // incarnation yet.
             let head = self.client().position(Consistency::Linearizable).await?;
             let cluster = self.api.get_cluster(wire::GetClusterRequest {}).await?;
             let members = cluster.members.iter().filter(|member| !member.key.is_empty());
@@ -105,7 +107,8 @@ impl BackupNode for RemoteNode {
     }
 
     async fn confirm_archive(&self, request: wire::ConfirmArchiveRequest) -> Result<(), Problem> {
-        // Skip the call if no confirmation is needed. This also covers older nodes that do not support the call.
+        // Skip the confirmation RPC if the ledger's pruning does not wait for an archive, or if the batch is already
+        // recorded as archived. This also avoids calling older nodes that do not support the RPC.
         if self.coverage().await?.archived_batch.is_none_or(|batch| batch >= request.last_batch) {
             return Ok(());
         }
@@ -124,7 +127,8 @@ impl BackupNode for RemoteNode {
         if batch_attestations.is_empty()
             && client.coverage(Consistency::Local).await?.proved_by.values().any(|proved| proved.last() > Some(batch))
         {
-            // the provers have skipped this batch, so any attestation may be about a later one
+            // No attestation covers this batch, because the provers skipped it. Return 0, so that the backup copies
+            // attestations from the beginning and misses none for later batches.
             return Ok(0);
         }
         Ok(batch_attestations.iter().map(|found| found.number).min().unwrap_or(newest))

@@ -1,4 +1,5 @@
-//! Reports the state of a backup process to the nodes, where `seriatim doctor` and the alerts find it.
+//! Reports the backup process's status to the nodes, so that `seriatim doctor` and monitoring alerts can read it from
+//! them.
 
 use std::convert::Infallible;
 

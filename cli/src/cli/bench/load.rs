@@ -1,4 +1,4 @@
-//! `seriatim bench load`: settlements between many pairs of parties.
+//! `seriatim bench load`: benchmarks settlement between many pairs of parties.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -19,9 +19,10 @@ use super::run::{self, RunOptions, TargetCluster};
 use crate::cli::endpoints::TlsArgs;
 use crate::cli::{output, parsers, random_run_id};
 
-/// The minimum and maximum default number of pairs in an open loop. Within these bounds, the default covers one second
-/// of arrivals. Fewer pairs would limit the rate when latency is low, and funding more pairs would take longer than the
-/// run.
+/// The minimum and maximum default number of trading pairs in an open-loop benchmark.
+///
+/// The default is one pair for each transaction scheduled per second. Too few pairs would limit the rate, and funding
+/// too many would take longer than the benchmark.
 const DEFAULT_PAIR_BOUNDS: (u32, u32) = (64, 8_192);
 
 const EXAMPLES: &str = "\
@@ -197,7 +198,7 @@ impl LoadArguments {
             .map_or(self.in_flight, |rate| self.pairs.unwrap_or_else(|| pairs_for_rate(rate, self.settlements_per_tx)))
     }
 
-    /// The settings that distinguish this run from others, by the names of their flags.
+    /// Returns the benchmark's settings for the report, keyed by command-line flag.
     fn settings(&self) -> BTreeMap<String, String> {
         let loop_flag = match self.rate {
             Some(rate) => vec![("rate", rate.to_string()), ("pairs", self.pairs().to_string())],
@@ -238,7 +239,7 @@ fn parse_cpu_percent(text: &str) -> Result<u16, &'static str> {
         .ok_or("use a whole percentage of one core from 5% to 6400%, such as 15%")
 }
 
-/// The number of pairs that an open loop needs for this rate.
+/// Returns the number of trading pairs that an open-loop benchmark needs to sustain this rate.
 #[must_use]
 pub fn pairs_for_rate(settlements_per_second: u32, settlements_per_transaction: u16) -> u32 {
     settlements_per_second

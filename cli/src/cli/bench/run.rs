@@ -1,4 +1,4 @@
-//! One run of a load against a temporary or a running cluster, with an audit of the end state.
+//! Runs a load benchmark against a temporary or an existing cluster, and audits the final state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,17 +39,17 @@ pub enum TargetCluster {
         private: bool,
         /// The CPU limit of each process, in percent of one core.
         cpu_quota: Option<u16>,
-        /// The emulated sites.
+        /// The emulated network between the cluster's sites, including round-trip times and bandwidth.
         topology: Box<Topology>,
     },
-    /// The nodes of a running cluster.
+    /// An already running cluster, given by its node addresses and TLS identity.
     Running(Access),
 }
 
-/// Options of a run.
+/// Options that control a benchmark run's final audit and progress display.
 #[derive(Debug, Clone, Copy)]
 pub struct RunOptions {
-    /// Whether to audit the end state.
+    /// Whether to audit the ledger's final state after the benchmark.
     pub runs_audit: bool,
     /// Whether to show progress and a continuously updated view of the cluster.
     pub shows_progress: bool,
@@ -99,7 +99,8 @@ pub async fn run(target: &TargetCluster, load: LoadOptions, run_options: RunOpti
             let attestation_watcher = tokio::spawn(arrivals.clone().watch(client.clone()));
             let mut gateways = cluster.access();
             if topology.is_emulated() {
-                // the clients use the node at their own site
+                // Connect the clients only to the first node, which is at the same emulated network site as the
+                // clients.
                 gateways.addresses.truncate(1);
             }
             let mut report = run_against(
@@ -157,7 +158,7 @@ async fn run_against(
     Ok(report)
 }
 
-/// Shows the progress of a running load.
+/// Displays the progress of a running load benchmark in the terminal.
 struct RunDisplay {
     nodes: Access,
     meter: Arc<Meter>,

@@ -1,4 +1,4 @@
-//! Reads the stage metrics of a cluster's processes during a load.
+//! Samples the timing metrics of each pipeline stage from a cluster's processes during a load benchmark.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::cli::http::{ServerTrust, get};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The names and HTTP addresses of processes.
+/// The name and HTTP address of each process whose metrics are sampled.
 pub(super) type MetricSources = Vec<(String, String)>;
 
 pub(super) fn local_cluster_sources(cluster: &LocalCluster) -> MetricSources {
@@ -43,7 +43,7 @@ pub(super) async fn running_cluster_sources(nodes: &Access) -> MetricSources {
     Vec::new()
 }
 
-/// Samples the stage metrics of every process at `begin`, after each minute, and at the end of `duration`.
+/// Samples every process's pipeline stage metrics at `begin`, after each minute, and at the end of `duration`.
 pub(super) async fn sample(
     access: Access,
     sources: MetricSources,

@@ -21,7 +21,8 @@ use plan::{ASSETS, DEPOSITORY, DayPlan, FIRMS};
 const INSTRUCTIONS_PER_REQUEST: usize = 200;
 /// The delay between starting to submit the second half of the instructions and killing the desk.
 const DESK_KILL_DELAY: Duration = Duration::from_millis(300);
-/// Settlement is considered finished once the day's totals are unchanged for this long. A netting run takes less time.
+/// How long the desk's daily totals must stay unchanged before settlement is considered finished. The period is longer
+/// than the desk takes to net queued instructions.
 const IDLE_PERIOD: Duration = Duration::from_secs(6);
 const POLL_PAUSE: Duration = Duration::from_millis(200);
 
@@ -50,11 +51,11 @@ pub(super) struct DayArguments {
 #[derive(Debug, Serialize)]
 struct DayReport {
     trades: u16,
-    /// The desk's totals before the noon funding. `evening` has the totals at the end of the day.
+    /// The desk's instruction totals at the end of the morning, before the firms receive their noon funding.
     morning: Value,
     evening: Value,
     faults: Vec<String>,
-    /// The total number of movements in the firms' statements.
+    /// The total number of debit and credit entries in the firms' account statements.
     movements: usize,
     /// The discrepancies that reconciliation found.
     problems: Vec<String>,
@@ -128,8 +129,8 @@ async fn simulate_day(arguments: &DayArguments) -> anyhow::Result<(LocalCluster,
     Ok((cluster, DayReport { trades, morning, evening, faults, movements, problems, page }))
 }
 
-/// Creates the firms and the assets. Returns a client with a back-office token, so that the administrator can approve
-/// its instructions in the web UI.
+/// Creates the demo's firms and assets, and returns a desk client that uses a back-office token. Instructions are
+/// submitted with this token, not the administrator's, so that the administrator may approve them in the web UI.
 async fn create_firms_and_assets(desk: &DeskClient) -> anyhow::Result<DeskClient> {
     for name in FIRMS.into_iter().chain([DEPOSITORY]) {
         desk.post("parties", &json!({ "name": name })).await?;
@@ -160,7 +161,8 @@ async fn wait_until_idle(desk: &DeskClient, progress_label: &'static str) -> any
     Ok(totals)
 }
 
-/// Yields each instruction state with its number of instructions and its number of matched instructions.
+/// Iterates over the desk's daily totals, yielding `(state, instruction count, matched instruction count)` for each
+/// instruction state.
 fn state_counts(totals: &Value) -> impl Iterator<Item = (&str, u64, u64)> {
     totals["states"].as_array().into_iter().flatten().map(|sum| {
         let number = |field: &str| sum[field].as_u64().unwrap_or_default();

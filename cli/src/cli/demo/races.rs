@@ -1,4 +1,4 @@
-//! Attempted double spends during the demo, so that its proofs cover real conflicts.
+//! Attempts double spends during the demo, so that the demo's proofs cover real conflicts.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -9,17 +9,20 @@ use ledger::{AssetType, Quantity, Rejection, TransactionId};
 
 const PAUSE_BETWEEN_RACES: Duration = Duration::from_millis(200);
 
-/// The results of the completed double-spend races, each of which had exactly one winner.
+/// The results of the demo's double-spend attempts. In each attempt, two payments raced to spend one coin, and exactly
+/// one committed.
 pub(super) struct DoubleSpendRaces {
-    /// The ids of the issuance and of the winning payment of each race.
+    /// The ids of the transactions that committed in the double-spend attempts: each coin's issuance, and the payment
+    /// that spent it.
     committed: Vec<TransactionId>,
     supply: Vec<(AssetType, Quantity)>,
-    /// The batch that contains the winning payment of the first race.
+    /// The batch that contains the winning payment of the first double-spend race.
     first_batch: Option<u64>,
 }
 
 impl DoubleSpendRaces {
-    /// Prints the number of races, and adds their transactions and supply to the state that the audit verifies.
+    /// Prints the number of double-spend attempts, and adds their committed transactions and issued supply to `summary`
+    /// for the final audit.
     pub(super) fn add_to(self, summary: &mut ::bench::trade::TradingSummary) {
         if let Some(batch) = self.first_batch {
             eprintln!(
@@ -34,7 +37,7 @@ impl DoubleSpendRaces {
 
 /// Repeatedly issues a coin and pays it to two receivers at once, until `stop` is set.
 pub(super) async fn run(client: &Client, stop: &AtomicBool) -> anyhow::Result<DoubleSpendRaces> {
-    // the demo's ledger is temporary, so its keys need not be secret
+    // Derive the keys from fixed seeds. They need not be secret, because the demo's ledger is temporary.
     let [payer, receivers @ ..] = [1, 2, 3].map(|seed| Key::from_seed([seed; 32]));
     let (asset, one_unit) = (AssetType { issuer: payer.party(), symbol: "COIN".parse()? }, Quantity::new(1));
     let submitter = Submitter::start(client, SubmitterOptions::default());

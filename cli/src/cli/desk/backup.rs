@@ -1,4 +1,4 @@
-//! `seriatim desk backup`.
+//! `seriatim desk backup`: backs up a desk's journal, keys and other data.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

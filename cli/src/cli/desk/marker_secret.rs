@@ -1,4 +1,5 @@
-//! `seriatim desk new-marker-secret`.
+//! `seriatim desk new-marker-secret`: creates a party's marker secret. Desks need this secret to read the on-ledger
+//! records that put the party's instructions on hold or cancel them.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -8,7 +9,7 @@ use clap::Args;
 use client::party_file::{KeySource, PartyFile, read_key};
 use seams::{Entropy, OsEntropy};
 
-/// Add a new marker secret to a party file that has none
+/// Add a new marker secret to a party file that has none, so that desks can enforce holds and cancellations
 ///
 /// Desks need a party's marker secret to read its holds and cancellations from the ledger. Create a new secret only if
 /// the party never had one, or if every copy is lost. Desks cannot see the holds and cancellations that were recorded

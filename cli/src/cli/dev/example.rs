@@ -1,4 +1,5 @@
-//! Creates the manual's example parties, Alice and Bob, through the same desk route as the button in the web UI.
+//! Creates the manual's example parties, Alice and Bob, through the desk's `/example` route, which the web UI also
+//! uses.
 
 use std::path::{Path, PathBuf};
 
@@ -16,16 +17,16 @@ use crate::cli::http::{ServerTrust, send};
 
 /// Where `seriatim desk` looks for keys by default.
 pub(super) const KEY_DIRECTORY: &str = "data/desk/keys";
-/// The path of a copy of the trust file that outlives a temporary ledger.
+/// The path to which the trust file is copied, so that it remains available after a temporary ledger is deleted.
 const TRUST_FILE_PATH: &str = "data/dev-trust.toml";
-/// Each party, and the symbol that it issues.
+/// The name of each example party, and the symbol of the asset that the party issues.
 const PARTIES: [(&str, &str); 2] = [("alice", "USD"), ("bob", "BOND")];
 
-/// Creates the missing keys for a new desk, and returns their directory. A desk reads keys only when it starts, so it could not use
-/// those that a second `seriatim dev` in the same directory creates later.
+/// Creates the example parties' missing keys before a new desk starts, and returns the key directory. A desk reads keys
+/// only at start-up, so it would miss keys that a concurrent `seriatim dev` created later.
 pub(super) fn prepare_keys(cluster: &LocalCluster) -> anyhow::Result<PathBuf> {
     let keys = KeyDirectory(std::path::absolute(KEY_DIRECTORY)?);
-    // an existing desk must notice that a key is lost
+    // Create keys only for a new desk, so that an existing desk can detect a lost key.
     if !cluster.desk_directory().exists() {
         for (name, _) in PARTIES {
             set_aside_party_file(&keys.0.join(format!("{name}.party")))?;
@@ -38,8 +39,8 @@ pub(super) fn prepare_keys(cluster: &LocalCluster) -> anyhow::Result<PathBuf> {
     Ok(keys.0)
 }
 
-/// Renames a party file that is left over from an earlier development ledger. The new ledger has none of the file's
-/// policy changes, so the founding key is valid again.
+/// Renames a `.party` file left over from an earlier development ledger, so that it is no longer used. The new ledger
+/// has none of the file's signing policy changes, so the party signs with its founding key again.
 fn set_aside_party_file(path: &Path) -> anyhow::Result<()> {
     let Ok(file) = PartyFile::load(path) else { return Ok(()) };
     anyhow::ensure!(
@@ -63,7 +64,8 @@ fn write_address_book() -> anyhow::Result<()> {
         book.name_party(name, issuer)?;
         book.name_asset(AssetType { issuer, symbol: symbol.parse()? })?;
     }
-    // an entry is refused only if the example's key was replaced
+    // Copy the existing address book's entries. Ignore conflicts, which occur only if an example party's key was
+    // replaced.
     let existing_book = AddressBook::load(&path)?;
     existing_book.parties().for_each(|(name, party)| drop(book.name_party(name, party)));
     existing_book.assets().for_each(|asset| drop(book.name_asset(asset)));

@@ -1,4 +1,5 @@
-//! The checks of `seriatim doctor`. Each is a function of the evidence, and uses no network.
+//! The checks of `seriatim doctor`. Each check evaluates previously collected cluster state, and makes no network
+//! requests.
 
 mod backups;
 mod deployment;
@@ -16,8 +17,8 @@ use super::ClusterState;
 use super::repository::RepositoryInspection;
 use crate::cli::admin::membership_commands;
 
-/// A certificate that expires within this period is reported as a finding, and `seriatim init` renews it. Running
-/// processes warn only during the last half of the period.
+/// How long before its expiry a TLS certificate is due for renewal. Within this period, `seriatim doctor` reports the
+/// certificate and `seriatim init` renews it. Running processes warn only during the second half.
 pub(in crate::cli) const RENEWAL_PERIOD: Duration = Duration::from_secs(30 * 86_400);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
@@ -89,8 +90,8 @@ impl Check {
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
 
-    /// Whether accepting the findings of `accepted` also accepts this check. Accepting missing backups or provers
-    /// covers the checks that depend on them.
+    /// Returns whether passing `accepted` to `--accept` also allows this check to fail. Accepting the backup or
+    /// attestation check extends to the checks that depend on backups or provers.
     pub(super) fn is_accepted_by(self, accepted: Self) -> bool {
         self == accepted
             || matches!(
@@ -118,19 +119,20 @@ impl Check {
         outcome
     }
 
-    /// Returns the check that reports a node's health condition, or `None` if a check already reports the condition's
-    /// cause.
+    /// Returns the `seriatim doctor` check that reports the node health condition `name`. Returns `None` if a check
+    /// already detects that problem by itself, to avoid a duplicate finding.
     fn for_condition(name: &str) -> Option<Self> {
         match name {
             "certificate_expiring" | "certificate_expired" | "archive_gap" => None,
             "archive_overdue" => Some(Self::Archive),
-            // accepting a slow prover must not hide `proof_refuted`
+            // `proof_refuted` is deliberately omitted here, so that `--accept attestation` cannot hide a refuted proof.
             "proof_overdue" | "proof_gap" | "proof_inconclusive" | "pruning_held_back" => Some(Self::Attestation),
             _ => Some(Self::Health),
         }
     }
 
-    /// Adds the nodes' conditions that belong to this check. A condition that several nodes share is one finding.
+    /// Adds a finding to `outcome` for each node health condition that this check covers. A condition that several
+    /// nodes report produces one finding.
     fn add_conditions(self, state: &ClusterState, outcome: &mut Outcome) {
         let mut nodes_by_condition: BTreeMap<(&str, &str), Vec<String>> = BTreeMap::new();
         for status in state.statuses() {
@@ -155,7 +157,7 @@ fn condition_remedy(name: &str) -> String {
 
 fn check_tls(state: &ClusterState) -> Outcome {
     let is_secured = |status: &wire::NodeStatus| certificate_expiry(status.health_details.as_ref()).is_some();
-    // nodes with and without TLS cannot reach each other, so one responding node shows how the whole cluster runs
+    // If any node uses TLS, the whole cluster does, because TLS and plaintext nodes cannot communicate.
     if state.statuses().any(is_secured) {
         return Outcome::new("every connection uses TLS");
     }

@@ -17,20 +17,21 @@ const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone)]
 pub(super) enum RepositoryInspection {
     Read(wire::RepositoryReport),
-    /// The storage responded, but the repository is missing, corrupt or has another key.
+    /// The storage responded, but the repository is missing, corrupt or encrypted with a different key.
     Unusable(String),
     /// This machine cannot access the repository, so the checks use the backup process's report instead.
     Inaccessible,
 }
 
-/// Reads the backup repository. Holds its location, key file and storage settings, or `None` once the storage is known
-/// to be inaccessible.
+/// A reader for the backup repository. The field contains the repository's location, key file and storage settings, or
+/// `None` if this machine cannot access the storage.
 pub(super) struct RepositoryReader(Option<(String, PathBuf, StorageSettings)>);
 
 impl RepositoryReader {
     pub(super) fn new(directory: Option<&DeploymentDirectory>) -> Self {
         let access = directory.and_then(DeploymentDirectory::repository_access);
-        // a directory or a cloud identity may exist only on the backup host
+        // Skip the repository if its directory, key file or cloud identity is unavailable here. These may exist only on
+        // the backup host.
         Self(access.filter(|(location, key_file, settings)| {
             Repository::may_exist_at(location) && key_file.exists() && !settings.needs_host_identity(location)
         }))

@@ -52,7 +52,8 @@ impl ClusterState {
         supported.min().filter(|newest| *newest > u32::from(self.governance.settings.protocol.number()))
     }
 
-    /// The status of the member with the highest applied index. A node that is catching up would report stale values.
+    /// Returns the status of the most up-to-date member, which is the member with the highest applied log index. A
+    /// lagging member would report stale values.
     pub(super) fn newest_status(&self) -> Option<&wire::NodeStatus> {
         self.statuses().max_by_key(|status| status.applied_index)
     }

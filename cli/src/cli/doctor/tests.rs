@@ -25,7 +25,8 @@ fn health(conditions: &[&str], days_left: Option<u64>) -> Option<wire::HealthDet
     })
 }
 
-/// Creates a temporary repository with `key_file`, and returns its key check value.
+/// Creates a temporary repository with `key_file`, and returns its key check value, which identifies the encryption
+/// key.
 fn key_check(key_file: Option<&Path>) -> bytes::Bytes {
     let directory = tempfile::tempdir().unwrap();
     let inspect = async {
@@ -157,7 +158,7 @@ fn each_weakness_fails_exactly_the_checks_that_cover_it() {
             "certificates",
         ),
         (|it| edit_every_node(it, |node| node.backup = None), "backup archive offline-key"),
-        // a node that has just restarted has no report yet
+        // A missing backup report on a single node fails no check, because that node may have just restarted.
         (|it| second_node_mut(it).backup = None, ""),
         (|it| edit_backup_report(it, |backup| backup.age_ms = 31_000), "backup archive offline-key"),
         (|it| edit_backup_report(it, |backup| backup.health = None), "backup"),
@@ -190,7 +191,8 @@ fn conditions_that_prevent_a_restore_or_an_audit_are_findings() {
         (|it| edit_repository_report(it, |report| report.log = batches(&[(1, 8)])), "backup"),
         (|it| edit_repository_report(it, |report| report.log = batches(&[(2, 9)])), "archive"),
         (|it| edit_repository_report(it, |report| report.log = batches(&[(1, 2), (4, 9)])), "archive"),
-        // the nodes and the snapshot still have these batches
+        // Batches 4 to 6 may be missing from the repository's log, because the nodes retain them and the snapshot
+        // covers them.
         (|it| edit_repository_report(it, |report| report.log = batches(&[(1, 3), (7, 9)])), ""),
         (|it| edit_repository_report(it, |report| report.is_archive = false), "archive"),
         (|it| it.governance.settings.waits_for_archive = false, "archive"),

@@ -1,17 +1,18 @@
-//! The variables for the files in `deploy/compose`.
+//! Generates the environment file for the Docker Compose files in `deploy/compose`.
 
 use super::deployment::{Deployment, DeploymentDirectory, SNAPSHOT_RETENTION};
 use super::settings_file::{archive_variables, settings, update};
 use super::storage::DeploymentStorage;
 
 pub(super) const ENV_FILE: &str = "compose.env";
-/// The file in `secrets/` that holds the storage variables, with paths as the containers see them.
+/// The file in `secrets/` that contains the object storage environment variables, with paths that are valid inside the
+/// containers.
 const CONTAINER_STORAGE_FILE: &str = "container-storage.env";
 
 pub(super) fn write(directory: &DeploymentDirectory, storage: &DeploymentStorage) -> anyhow::Result<()> {
     let deployment = &directory.deployment;
     directory.write(&format!("secrets/{CONTAINER_STORAGE_FILE}"), &storage.to_env_file("/keys"))?;
-    // the provers mount the backup process's volume beside their own
+    // Compute the archive's location for the prover containers, which mount the backup process's volume at `/backups`.
     let archive = deployment.repository().filter(|_| deployment.has_archive());
     let archive =
         archive.map(|it| it.strip_prefix("/var/lib/seriatim").map_or(it.clone(), |rest| format!("/backups{rest}")));

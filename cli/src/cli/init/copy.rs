@@ -17,7 +17,7 @@ use clap::Args;
 pub(in crate::cli) struct CopySecretsArguments {
     /// Directory with keys or certificates
     from: PathBuf,
-    /// An existing directory
+    /// Destination directory, which must exist
     to: PathBuf,
 }
 

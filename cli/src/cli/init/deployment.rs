@@ -25,11 +25,13 @@ use crate::cli::parsers;
 pub(super) const DEPLOYMENT_FILE: &str = "deployment.toml";
 /// The format version of `deployment.toml`.
 pub(super) const FORMAT_VERSION: u32 = 1;
-/// The value of `backups` that stands for the backup process's own volume. A suffix selects another repository there.
+/// The `--backups` value that places the repository on the backup container's volume. A suffix, as in `volume-2`,
+/// selects another repository on that volume.
 pub(super) const VOLUME_LOCATION: &str = "volume";
 /// The value of `keep-history` that disables pruning.
 pub(super) const RETAIN_EVERYTHING: &str = "everything";
-/// The variable and the default for the retention of snapshots, which the operator may change in the platform's settings.
+/// The name and default value of the environment variable that sets the snapshot retention period. The operator may
+/// change the value in the generated settings.
 pub(super) const SNAPSHOT_RETENTION: (&str, &str) = ("SERIATIM_BACKUP_KEEP", "30days");
 
 pub(super) const CA_DIRECTORY: &str = "offline/authority";
@@ -66,7 +68,7 @@ pub(in crate::cli) struct Deployment {
     pub(super) platform: Platform,
     /// The id of the node in each container, pod or host.
     pub(in crate::cli) node_ids: Vec<u64>,
-    /// How many of the nodes formed the cluster. The others joined later.
+    /// The number of nodes that initially formed the cluster. Any further nodes in `node_ids` joined later.
     pub(super) founders: usize,
     pub(super) hosts: Vec<String>,
     pub(super) extra_names: Vec<String>,
@@ -84,14 +86,15 @@ pub(in crate::cli) struct Deployment {
     pub(super) keep_log: Option<String>,
     /// The previous repository, whose log is copied into the current one.
     pub(super) continue_from: Option<String>,
-    /// Whether the backup key changed together with the repository.
+    /// Whether the previous backup repository is encrypted with a different key from the current repository.
     #[serde(default, rename = "previous-key", skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_previous_key: bool,
     pub(in crate::cli) private: bool,
     pub(super) keep_history: String,
-    /// The deadline for the nodes to form the cluster. `None` once a node has been replaced.
+    /// The deadline after which nodes with empty disks may no longer form a new cluster. `None` once a node has been
+    /// replaced.
     pub(super) initialize_until: Option<String>,
-    /// Whether the cluster is known to exist.
+    /// Whether the nodes are known to have formed their cluster.
     #[serde(rename = "formed")]
     pub(super) is_formed: bool,
     /// The addresses at which the operator reaches the nodes, if they differ from the platform's defaults.
@@ -108,7 +111,8 @@ impl Deployment {
 
     pub(super) fn validate(&self) -> anyhow::Result<()> {
         ensure!(self.format == FORMAT_VERSION, "this release does not support format {}", self.format);
-        // the ledger's name ends with a suffix of 13 characters
+        // Check that both names are DNS labels. `--name` is limited to 50 characters, because `init` appends a
+        // 13-character suffix.
         for (option, label, length) in [("--name", &self.ledger, 50), ("--namespace", &self.namespace, 63)] {
             ensure!(
                 is_dns_label(label),
@@ -206,7 +210,7 @@ impl Deployment {
         self.governors.iter().map(|key| key.parse().map_err(anyhow::Error::msg)).collect()
     }
 
-    /// Validates and returns the governors' quorum, or `None` if the operator has declined governors.
+    /// Validates and returns the governors' keys and signature threshold, or `None` if the deployment has no governors.
     pub(in crate::cli) fn governors(&self) -> anyhow::Result<Option<Quorum>> {
         if self.governors.is_empty() {
             return Ok(None);
@@ -257,7 +261,7 @@ impl Deployment {
         }
     }
 
-    /// The repository's location as the backup process sees it.
+    /// Returns the backup repository's location for the backup process, with a volume name resolved to its mount path.
     pub(super) fn repository(&self) -> Option<String> {
         self.backups.as_deref().map(mounted_location)
     }
@@ -267,18 +271,20 @@ impl Deployment {
         self.backups.as_deref().filter(|location| location.contains("://"))
     }
 
-    /// The previous repository's location as the backup process sees it.
+    /// Returns the previous backup repository's location for the backup process, with a volume name resolved to its
+    /// mount path.
     pub(super) fn previous_repository(&self) -> Option<String> {
         self.continue_from.as_deref().map(mounted_location)
     }
 
-    /// Whether the repository is the ledger's archive, for which pruning waits.
+    /// Whether the backup repository is also the ledger's archive. If so, nodes prune a batch only after it is
+    /// archived.
     pub(super) const fn has_archive(&self) -> bool {
         self.backups.is_some() && self.keep_log.is_some()
     }
 
-    /// Whether the node in `slot` joins an existing governed ledger, and so must not accept a state transfer that only
-    /// one member has signed.
+    /// Whether the node at the 1-based position `slot` joins an existing ledger that has governors. A joining node must
+    /// then refuse a state transfer that only one member has signed.
     pub(super) const fn joins_governed_ledger(&self, slot: usize) -> bool {
         !self.governors.is_empty() && (self.initialize_until.is_none() || slot > self.founders)
     }
@@ -288,8 +294,8 @@ impl Deployment {
         let hosts = match self.platform {
             Platform::Compose => ["prover", "prover-2"],
             Platform::Helm => ["seriatim-prover", "seriatim-prover-2"],
-            // Neither prover moves when the cluster grows. The second prover shares the backup host, so that it can
-            // read a local repository.
+            // Place the provers on the last and the first of the initial hosts, so that adding nodes moves neither
+            // prover. The first host also runs the backups, so its prover can read a local repository.
             Platform::Package => [self.hosts[self.founders - 1].as_str(), self.hosts[0].as_str()],
         };
         let count = if self.prover { 1 + usize::from(self.second_prover) } else { 0 };
@@ -303,8 +309,8 @@ impl Deployment {
         validator.into_iter().chain(self.provers().into_iter().map(|(key, _)| key)).collect()
     }
 
-    /// Whether `self` and `other` differ in settings that are stored on the ledger, and that rewriting files therefore
-    /// cannot change.
+    /// Whether the two deployments differ in a setting that is stored on the ledger. Regenerating the deployment's
+    /// files does not change these settings.
     pub(super) fn differs_in_ledger_settings(&self, other: &Self) -> bool {
         let stored = |it: &Self| {
             let quorums = (it.governors.clone(), it.governors_required, it.certificates_required, it.second_prover);
@@ -313,7 +319,8 @@ impl Deployment {
         stored(self) != stored(other)
     }
 
-    /// Each protection that the operator has declined, with the check that reports it and the consequence.
+    /// Lists the safeguards, such as TLS or backups, that the operator has disabled. Each entry is the related
+    /// `seriatim doctor` check and a description of the risk.
     fn declined_protections(&self) -> Vec<(Check, &'static str)> {
         let one_key_suffices = self.governors.is_empty() || self.certificates_required < 2;
         let log_expires =
@@ -337,7 +344,8 @@ impl Deployment {
         all.into_iter().filter_map(|(is_declined, check, reason)| is_declined.then_some((check, reason))).collect()
     }
 
-    /// The checks that the operator has accepted, directly or by declining a protection.
+    /// Returns the `seriatim doctor` checks that are allowed to fail, because the operator listed them in `accept` or
+    /// disabled the related safeguard.
     pub(in crate::cli) fn accepted_checks(&self) -> impl Iterator<Item = Check> {
         self.declined_protections().into_iter().map(|(check, _)| check).chain(self.accept.clone())
     }
@@ -427,7 +435,8 @@ impl DeploymentDirectory {
         let directory = Self { root: checked_absolute_path(path)?, deployment };
         if is_new {
             fs::create_dir_all(path).with_context(|| format!("creating {}", path.display()))?;
-            // These are the only entries that an interrupted first run can leave behind.
+            // Require the directory to be empty, except for entries that an interrupted first `init` run can leave
+            // behind.
             let allowed_entries = [".gitignore", "offline", "secrets", CA_CERTIFICATE];
             for entry in fs::read_dir(path)? {
                 let name = entry?.file_name();
@@ -449,7 +458,8 @@ impl DeploymentDirectory {
         self.write(".gitignore", "*\n")
     }
 
-    /// The absolute path of a file, or of the directory itself for an empty name.
+    /// Returns the absolute path of the file `name` in the deployment directory. An empty name gives the directory
+    /// itself.
     pub(super) fn path(&self, name: &str) -> PathBuf {
         if name.is_empty() { self.root.clone() } else { self.root.join(name) }
     }
@@ -472,7 +482,7 @@ impl DeploymentDirectory {
         written.with_context(|| format!("writing {}", path.display()))
     }
 
-    /// The TLS files of a process or person.
+    /// Returns the paths of the TLS certificate files that were issued to the process or person `name`.
     pub(super) fn tls_files(&self, name: &str) -> Files {
         let file = |file| self.path(&format!("secrets/tls/{name}/{file}"));
         Files { authority: file("ca.crt"), own: Some(OwnFiles { certificate: file("tls.crt"), key: file("tls.key") }) }
@@ -484,12 +494,14 @@ impl DeploymentDirectory {
         overrides.with_deployment_defaults(&self.deployment.ledger, self.deployment.operator_endpoints(), tls)
     }
 
-    /// Where the offline copy of the backup key is, until the operator moves it.
+    /// Returns the path at which `init` writes the backup key's offline copy. The operator later moves that file to
+    /// offline storage.
     pub(in crate::cli) fn offline_backup_key(&self) -> PathBuf {
         self.path(OFFLINE_BACKUP_KEY)
     }
 
-    /// The repository's location, key file and storage settings on this machine. `None` for a container's volume.
+    /// Returns the location, key file and storage settings with which this machine can open the backup repository.
+    /// Returns `None` if the repository is on a container's volume.
     pub(in crate::cli) fn repository_access(&self) -> Option<(String, PathBuf, StorageSettings)> {
         let location = self.deployment.backups.clone().filter(|location| !location.starts_with(VOLUME_LOCATION))?;
         let storage = DeploymentStorage::read(&self.root, None, &self.deployment).ok()?;

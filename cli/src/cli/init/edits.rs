@@ -13,8 +13,8 @@ use super::options::DeploymentOptions;
 const APPLIED_FILE: &str = "secrets/applied.toml";
 const HEADER: &str = "# Written by `seriatim init`. After you edit this file, repeat `seriatim init DIRECTORY`.\n";
 
-/// Returns the last applied deployment, and that deployment with the operator's edits. Returns `None` if the directory
-/// holds no deployment.
+/// Returns the settings that `init` last applied, and the current, possibly edited, settings in `deployment.toml`.
+/// Returns `None` if the directory contains no deployment.
 pub(super) fn read(directory: &Path) -> anyhow::Result<Option<(Deployment, Deployment)>> {
     let Some(edited) = parse(&directory.join(DEPLOYMENT_FILE))? else { return Ok(None) };
     let applied = parse(&directory.join(APPLIED_FILE))?.unwrap_or_else(|| infer_applied(directory, &edited));
@@ -35,8 +35,8 @@ fn parse(path: &Path) -> anyhow::Result<Option<Deployment>> {
     }
 }
 
-/// Infers the last applied deployment for a directory of release 0.4.0, which wrote no `applied.toml`. The generated
-/// files reveal the immutable settings.
+/// Infers the last applied settings of a deployment created by release 0.4.0, which wrote no `applied.toml`. The ledger
+/// name, platform and TLS setting are recovered from the generated files.
 fn infer_applied(directory: &Path, edited: &Deployment) -> Deployment {
     let Ok(variables) = seams::files::read_text(&directory.join("operator.env")) else { return edited.clone() };
     let ledger = variables.lines().find_map(|line| line.strip_prefix("export SERIATIM_LEDGER="));
@@ -88,7 +88,8 @@ fn merge_toml(old: &str, new: &str) -> anyhow::Result<String> {
         }
     }
     let text = file.to_string().replace("\r\n", "\n");
-    // No valid value contains `#`. The comments of a removed field or a replaced list move to the end.
+    // Append any comments that were lost with a removed field or a replaced list. Every `#` starts a comment, because
+    // no valid value contains one.
     let comments = old.lines().filter_map(|line| Some(&line[line.find('#')?..]));
     let moved: String =
         comments.filter(|comment| !text.contains(comment)).map(|comment| format!("{comment}\n")).collect();

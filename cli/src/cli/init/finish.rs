@@ -1,6 +1,7 @@
 //! `seriatim init --finish`: applies a deployment's ledger settings to its running cluster.
 //!
-//! Each run reads the ledger and takes only the steps that are missing. Once the ledger has governors, it changes nothing.
+//! Each run reads the ledger's settings and performs only the remaining steps. Once the ledger has governors, the
+//! command no longer changes the ledger.
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
@@ -118,8 +119,9 @@ impl ClusterSetup<'_> {
         }
     }
 
-    /// Returns a reason to wait unless exactly the planned nodes are ready voters. All nodes must join before the
-    /// appointment, in which the governors approve the voters.
+    /// Returns why the setup must still wait for the cluster's members, because governors have to approve the complete
+    /// set of voters. Returns `None` if exactly the planned voters are members and all are ready, or if governors
+    /// already exist.
     fn missing_voters(&self, state: &ClusterState) -> Option<String> {
         let settings = &state.governance.settings;
         if settings.has_governors() {
@@ -156,8 +158,8 @@ impl ClusterSetup<'_> {
         Ok(())
     }
 
-    /// Activates the newest protocol version on a new cluster. A cluster normally does this itself, but gives up if its
-    /// formation stalls.
+    /// Activates the newest protocol version on a new cluster. A new cluster normally does this automatically, but not
+    /// if it took too long to form.
     async fn raise_protocol(&self, state: &ClusterState) -> anyhow::Result<()> {
         // On an existing cluster, raising the version is an upgrade step that the operator must decide to take.
         if self.directory.deployment.is_formed || state.inactive_protocol().is_none() {
@@ -168,12 +170,13 @@ impl ClusterSetup<'_> {
         self.print_response(self.endpoints.request(send).await)
     }
 
-    /// Applies the settings that an operator can change alone until there are governors.
+    /// Registers the validator and prover keys, and applies the pruning and privacy settings. This must happen before
+    /// governors are appointed, while the changes need no governor signatures.
     async fn configure(&self, settings: &GovernedSettings) -> anyhow::Result<()> {
         let (deployment, endpoints) = (&self.directory.deployment, self.endpoints);
         let wire_key = |key: Party| key.as_bytes().to_vec().into();
         let validator = Key::load(&self.directory.path(VALIDATOR_KEY))?.party();
-        // hosts with the package run no separate validators
+        // Register the validator key, except in a Debian package deployment, which runs no separate validators.
         if deployment.platform != Platform::Package && !settings.validators.keys.contains(&validator) {
             let request = wire::ConfigureValidatorsRequest { add: vec![wire_key(validator)], ..Default::default() };
             self.print_response(configure_validators(endpoints, request).await)?;
@@ -189,7 +192,7 @@ impl ClusterSetup<'_> {
             let send = |mut admin: AdminConnection| async move { admin.prune_unarchived(request).await };
             self.print_response(endpoints.request(send).await)?;
         }
-        // pruning cannot be undone, so a period that is already set is only ever extended
+        // Set the history retention period, but never shorten an existing period, because pruning cannot be undone.
         let keep_ms = deployment.history_retention()?.map(millis);
         let is_longer = |current| keep_ms.is_none_or(|planned| planned > current);
         if keep_ms != settings.keep_history_ms && settings.keep_history_ms.is_none_or(is_longer) {
@@ -261,13 +264,14 @@ impl ClusterSetup<'_> {
 
     fn to_error(&self, problem: &Problem) -> anyhow::Error {
         let error = command_error(problem, self.as_json);
-        // refusals of a change file state their own remedy
+        // Omit the generic advice for errors about the governors' appointment file, because their messages already
+        // explain the fix.
         let has_remedy = [ProblemKind::BadRequest, ProblemKind::MembershipUnsafe].contains(&problem.kind);
         if has_remedy { anyhow::anyhow!("{}", problem.message) } else { error }
     }
 }
 
-/// Whether a cluster that is starting may cause this problem.
+/// Whether the error may be caused by a cluster that is still starting, and is therefore worth retrying.
 fn is_transient(problem: &Problem) -> bool {
     let is_refused = problem.kind == ProblemKind::CertificateRefused || client::LedgerMismatch::of(problem).is_some();
     (problem.retry() != Retry::Never || problem.kind == ProblemKind::NotInitialized) && !is_refused

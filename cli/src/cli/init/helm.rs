@@ -1,4 +1,4 @@
-//! The values for the chart in `deploy/kubernetes/chart`.
+//! Generates the values files for the Helm chart in `deploy/kubernetes/chart`.
 
 use std::collections::BTreeSet;
 
@@ -16,8 +16,8 @@ const SECRETS_FILE: &str = "secrets.yaml";
 const HEADER: &str = "# Written by `seriatim init`, which replaces this file. Put your own values in overrides.yaml.\n";
 const OVERRIDES_FILE: &str = "overrides.yaml";
 const OVERRIDES_HEADER: &str = "# Your own values for deploy/kubernetes/chart. They take precedence, and `seriatim init` never rewrites this file.\n";
-/// The value of `initializeUntil` once the nodes may no longer form a cluster. Without a value, the chart would restart
-/// every node when one node gets a new id.
+/// A past date for the Helm value `initializeUntil`, which stops the nodes from forming a new cluster. The value is not
+/// simply omitted, because the chart would then restart every node whenever one node gets a new id.
 const EXPIRED_DEADLINE: &str = "1970-01-01T00:00:00Z";
 
 pub(super) fn write(directory: &DeploymentDirectory, storage: &DeploymentStorage) -> anyhow::Result<()> {
@@ -35,7 +35,8 @@ fn values(deployment: &Deployment, storage: &DeploymentStorage) -> Value {
     let renumbered = (1..).zip(ids).filter(|(slot, id)| slot != *id);
     let ids_by_pod: Map<_, _> = renumbered.map(|(slot, id)| (format!("seriatim-node-{slot}"), json!(id))).collect();
     let members: Vec<_> = ids.iter().take(deployment.founders).collect();
-    // a PriorityClass is cluster-scoped, and can belong to only one release
+    // Include the namespace in the name, because a `PriorityClass` is cluster-scoped and can belong to only one Helm
+    // release.
     let priority_class = format!("seriatim-nodes-{}", deployment.namespace);
     let mut values = json!({
         "cluster": deployment.ledger,
@@ -75,12 +76,12 @@ fn values(deployment: &Deployment, storage: &DeploymentStorage) -> Value {
 
 pub(super) fn image_values(image: &str) -> Value {
     let (name, digest) = image.split_once('@').unwrap_or((image, ""));
-    // a colon before the last slash belongs to the registry's port
+    // Split off the image tag. A colon before the last slash introduces the registry's port, not a tag.
     let (repository, tag) = name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).unwrap_or((name, ""));
     json!({ "repository": repository, "tag": tag, "digest": digest })
 }
 
-/// The port that the network policy has to open.
+/// Returns the object storage endpoint's port, for which the Kubernetes network policy must allow egress.
 pub(super) fn storage_port(settings: &StorageSettings, location: &str) -> u16 {
     let endpoint = settings.endpoint(location).and_then(|url| url.parse::<hyper::Uri>().ok());
     endpoint.map_or(443, |uri| uri.port_u16().unwrap_or(if uri.scheme_str() == Some("http") { 80 } else { 443 }))
@@ -141,7 +142,7 @@ pub(super) fn deploy_commands(directory: &DeploymentDirectory) -> Vec<String> {
         directory.quoted_path(SECRETS_FILE),
         directory.quoted_path(OVERRIDES_FILE)
     );
-    // a node with a new id does not become ready until it has joined
+    // Omit `--wait` for an existing cluster, because a node with a new id does not become ready until it has joined.
     if is_formed {
         return vec![install];
     }

@@ -1,6 +1,7 @@
-//! The directory `offline/`: the CA, the backup key, and copies from which the rest of a deployment can be rebuilt.
+//! Maintains a deployment's `offline/` directory, which the operator moves to offline storage. It holds the CA, the
+//! backup key, and the files needed to rebuild the deployment directory.
 //!
-//! Invariant: the backup key changes only together with its offline copy and the repository.
+//! Invariant: replacing the backup key requires both a new backup repository and an update of the key's offline copy.
 
 use std::fs;
 
@@ -15,8 +16,8 @@ use super::secrets::check_authority;
 
 /// The directory of the offline copies, which mirrors the layout of the deployment directory.
 pub(super) const COPIES_DIRECTORY: &str = "offline/deployment";
-/// The file with a digest of the files last copied to `offline/`. It reveals stale copies while `offline/` is stored
-/// elsewhere.
+/// The file that stores a digest of the files last copied to `offline/`. The digest lets `init` detect outdated copies
+/// even after `offline/` has been moved elsewhere.
 const DIGEST_FILE: &str = "secrets/offline.digest";
 /// The file that records the public key of the current backup key, so that a replaced key is detected.
 const BACKUP_KEY_RECORD_FILE: &str = "secrets/backup-key.public";
@@ -32,7 +33,8 @@ pub(super) fn record_backup_key(directory: &DeploymentDirectory) -> anyhow::Resu
     directory.write(BACKUP_KEY_RECORD_FILE, &public_key(directory, BACKUP_KEY)?.unwrap_or_default())
 }
 
-/// Refuses a backup key that was replaced unsafely. Otherwise, keeps the old key for reading the previous repository.
+/// Validates a replacement of the backup key, which requires a new repository and access to the key's offline copy.
+/// After a valid replacement, saves the old key for reading the previous repository.
 pub(super) fn check_backup_key(
     directory: &mut DeploymentDirectory,
     previous: Option<&Deployment>,
@@ -44,7 +46,8 @@ pub(super) fn check_backup_key(
     if offline.is_some() && offline != current && offline != recorded {
         check_owner(directory)?;
     }
-    // release 0.4.0 recorded no key
+    // Release 0.4.0 did not record the backup key, so fall back to the key's offline copy if the repository is
+    // changing.
     let previous_key = recorded.or_else(|| offline.clone().filter(|_| has_new_repository));
     if previous_key.is_none() || previous_key == current {
         return Ok(());
@@ -72,7 +75,8 @@ pub(super) fn check_backup_key(
     Ok(())
 }
 
-/// Refuses another deployment's `offline/`, unless its CA is replacing this deployment's.
+/// Checks that `offline/` belongs to this deployment. It is enough that the deployment trusts the CA in `offline/`, so
+/// the check also succeeds during a CA rotation.
 fn check_owner(directory: &DeploymentDirectory) -> anyhow::Result<()> {
     if directory.path(CA_DIRECTORY).exists() && directory.path(CA_CERTIFICATE).exists() {
         return check_authority(directory);
@@ -88,7 +92,8 @@ fn check_owner(directory: &DeploymentDirectory) -> anyhow::Result<()> {
 
 /// Brings `offline/` up to date if it is present. Returns a warning if the operator has to act.
 pub(super) fn update(directory: &DeploymentDirectory, is_new: bool) -> anyhow::Result<Option<String>> {
-    // For a deployment from an earlier release, private keys are not copied until the operator opts in with --keep-log.
+    // For a deployment created by an earlier release, do not copy private keys to `offline/` until the operator opts in
+    // with `--keep-log`.
     let has_copies = is_new
         || directory.deployment.keep_log.is_some()
         || [COPIES_DIRECTORY, DIGEST_FILE].iter().any(|file| directory.path(file).exists());
@@ -118,7 +123,8 @@ pub(super) fn update(directory: &DeploymentDirectory, is_new: bool) -> anyhow::R
     let mut files = files.iter().map(String::as_str).chain([DEPLOYMENT_FILE]);
     match files.try_for_each(|file| copy_to_offline(directory, file, &format!("{COPIES_DIRECTORY}/{file}"))) {
         Ok(()) => directory.write(DIGEST_FILE, &digest).map(|()| warning),
-        // Only warn, because offline storage may be mounted read-only for a certificate renewal.
+        // Report a failed copy to `offline/` as a warning, because the offline storage may be mounted read-only for a
+        // certificate renewal.
         Err(fault) => Ok(Some(format!(
             "{} is out of date ({fault:#}): make it writable, and repeat `seriatim init`",
             offline_path.display()
@@ -139,7 +145,7 @@ fn copy_to_offline(directory: &DeploymentDirectory, from: &str, to: &str) -> any
     directory.write(to, &text)
 }
 
-/// Restores the missing files from their copies, except `deployment.toml`.
+/// Restores the deployment's missing files, except `deployment.toml`, from their copies in `offline/`.
 pub(super) fn restore_from_offline(directory: &DeploymentDirectory) -> anyhow::Result<()> {
     let copies = copied_files(directory, &format!("{COPIES_DIRECTORY}/"))?
         .into_iter()
@@ -156,7 +162,8 @@ pub(super) fn restore_from_offline(directory: &DeploymentDirectory) -> anyhow::R
     Ok(())
 }
 
-/// The files below `root` that `init` cannot create again: keys, storage settings, and files with the operator's own settings.
+/// Lists the files under `root` that need an offline copy because `init` cannot regenerate them: keys, storage settings
+/// and operator-edited settings.
 fn copied_files(directory: &DeploymentDirectory, root: &str) -> anyhow::Result<Vec<String>> {
     let mut files = [CA_CERTIFICATE, STORAGE_ENV, "compose.env", "overrides.yaml"].map(str::to_owned).to_vec();
     for host in &directory.deployment.hosts {

@@ -88,7 +88,8 @@ pub(super) struct DeploymentOptions {
 const DECLINE_HEADING: &str = "Decline a protection";
 
 impl DeploymentOptions {
-    /// The deployment that results from these options. Options that are not given keep their earlier values.
+    /// Applies these options to the `existing` deployment, or to a new one. Settings that the options do not specify
+    /// are left unchanged.
     pub(super) fn apply(&self, existing: Option<Deployment>, now: SystemTime) -> anyhow::Result<Deployment> {
         let mut deployment = match existing {
             Some(existing) => self.check_immutable_options(existing)?,
@@ -114,7 +115,8 @@ impl DeploymentOptions {
                 deployment.extra_names.push(name);
             }
         }
-        // Leave an unexpired deadline unchanged, so that reapplying the settings restarts no node.
+        // Renew the deadline for forming the cluster only if it is missing or expired, so that redeploying the settings
+        // does not restart the nodes.
         let until = deployment.initialize_until.as_deref().and_then(|until| humantime::parse_rfc3339(until).ok());
         if !deployment.is_formed && until.is_none_or(|until| until <= now) {
             deployment.initialize_until = Some(humantime::format_rfc3339_seconds(now + FORMATION_PERIOD).to_string());
@@ -123,7 +125,7 @@ impl DeploymentOptions {
         Ok(deployment)
     }
 
-    /// Applies the edits of `deployment.toml` with the checks and consequences of the equivalent options.
+    /// Validates and applies manual edits of `deployment.toml` as if they had been given as command-line options.
     pub(super) fn apply_edits(applied: &Deployment, edited: Deployment) -> anyhow::Result<Deployment> {
         let is_formed = applied.is_formed;
         for (field, differs) in [
@@ -153,7 +155,8 @@ impl DeploymentOptions {
         };
         let mut deployment =
             Deployment { node_ids: applied.node_ids.clone(), backups: applied.backups.clone(), ..edited.clone() };
-        // Treat the edit as --nodes if that gives the same ids, and otherwise as --node-ids.
+        // Work out which option the edited node ids correspond to: `--nodes` if changing the node count produces those
+        // ids, and otherwise `--node-ids`.
         let mut resized = deployment.clone();
         options.apply_nodes(&mut resized)?;
         if resized.node_ids != edited.node_ids {
@@ -183,7 +186,8 @@ impl DeploymentOptions {
             && normalise_location(&location) != normalise_location(&deployment.backups)
         {
             let previous = std::mem::replace(&mut deployment.backups, location).or(deployment.continue_from.take());
-            // nothing is pruned before the setup has finished, so the nodes still have the whole log
+            // Copy the previous repository's log only if `init --finish` has completed. Before that, nothing is pruned,
+            // so the nodes still have the whole log.
             let is_needed = deployment.is_formed
                 && deployment.keep_log.is_some()
                 && normalise_location(&previous) != normalise_location(&deployment.backups);

@@ -1,4 +1,4 @@
-//! The files for `/etc/seriatim` on each host that runs the Debian package.
+//! Generates the files for `/etc/seriatim` on each host that runs the Debian package.
 
 use std::fs;
 
@@ -37,7 +37,8 @@ pub(super) fn write(directory: &DeploymentDirectory, storage: &DeploymentStorage
     retire_former_hosts(directory)
 }
 
-/// Removes the list of units of each host that has left the deployment, so that `deploy/package/install` skips the host.
+/// Deletes the list of systemd units for each host that has left the deployment, so that `deploy/package/install` skips
+/// the host.
 fn retire_former_hosts(directory: &DeploymentDirectory) -> anyhow::Result<()> {
     for entry in fs::read_dir(directory.path("hosts"))? {
         let entry = entry?;
@@ -59,7 +60,7 @@ impl HostWriter<'_> {
             ("id", Some(id.to_string())),
             ("cluster", quoted_value(&deployment.ledger)),
             ("members", quoted_value(&members.join(","))),
-            // the nodes supply each other's second validator certificate
+            // Use the nodes as each other's validators, so that each node can obtain a second validator certificate.
             ("validators", quoted_value(self.node_addresses)),
             ("initialize", Some(until.is_some().to_string())),
             ("initialize-until", until.and_then(quoted_value)),
@@ -72,7 +73,8 @@ impl HostWriter<'_> {
         if deployment.joins_governed_ledger(slot) {
             settings.push(("governed".to_owned(), Some("true".to_owned())));
         }
-        // Remove `accept-state` when the node id changes, because the operator sets it for one node and one restore.
+        // Remove the `accept-state` setting if the node id has changed, because the operator's value applied only to
+        // the previous node's restore.
         if settings_file::read_value(self.directory, &self.file("node.toml"), "id") != Some(id.to_string()) {
             settings.push(("accept-state".to_owned(), None));
         }
@@ -133,14 +135,16 @@ impl HostWriter<'_> {
 
     fn copy_backup_secrets(&self, storage: &DeploymentStorage) -> anyhow::Result<()> {
         self.copy(BACKUP_KEY, "backup.key")?;
-        // this copy also permits `deploy/package/install` to replace the host's key
+        // Deploy the previous backup key too. Its presence also allows `deploy/package/install` to replace the host's
+        // backup key.
         if self.directory.deployment.has_previous_key {
             self.copy(PREVIOUS_BACKUP_KEY, "previous-backup.key")?;
         }
         storage.write_files(self.directory, &format!("hosts/{}", self.name))
     }
 
-    /// Copies a certificate to the host's files, and returns the settings that name them.
+    /// Copies a TLS certificate, its key and the CA certificate into the host's directory, and returns the settings for
+    /// their installed paths.
     fn install_certificate(&self, source: &str, stem: &str, names: [&str; 3]) -> anyhow::Result<Settings> {
         if !self.directory.deployment.tls {
             return Ok(Settings::new());

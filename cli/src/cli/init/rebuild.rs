@@ -1,4 +1,5 @@
-//! `seriatim init --rebuild`: recovers a lost directory from `offline/`, and corrects it with the running cluster's state.
+//! `seriatim init --rebuild`: recovers a lost deployment directory from the copies in `offline/`, then updates it from
+//! the running cluster's state.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -19,8 +20,8 @@ use super::{offline, secrets};
 use crate::cli::doctor::ClusterState;
 use crate::cli::endpoints::{AdminConnection, Endpoints};
 
-/// A marker file that distinguishes an unfinished rebuild from an interrupted first run. Only the latter may be
-/// completed as a new ledger.
+/// The file whose presence marks an unfinished `seriatim init --rebuild`. It prevents `init` from mistaking the
+/// directory for an interrupted first run and creating a new ledger.
 pub(super) const REBUILD_MARKER_FILE: &str = "secrets/rebuilding";
 
 /// Restores the keys and the operator's settings. `deployment.toml` is not written yet, so a failed run can be repeated.
@@ -57,7 +58,7 @@ pub(super) fn from_offline(
             directory.quoted_path(file)
         );
     }
-    // only keys that no process uses are still missing
+    // Generate the keys that are still missing. This is safe because every key in use has been restored above.
     secrets::ensure_keys(&directory, None)?;
     Ok(directory)
 }
@@ -126,7 +127,8 @@ pub(super) fn adopt_members(deployment: &mut Deployment, mut voters: BTreeMap<u6
     deployment.founders = deployment.founders.min(voters.len());
     let mut hosts = deployment.node_hosts();
     hosts.resize(voters.len(), String::new());
-    // a host keeps its position, which decides where the provers and the backups run
+    // Leave existing hosts at their positions in the host list, and fill only vacant positions with new hosts. The
+    // position determines where the provers and backups run.
     let mut newcomers = voters.iter().filter(|(_, host)| !hosts.contains(host));
     let is_package = deployment.platform == Platform::Package;
     let mut slots = Vec::new();
@@ -143,7 +145,8 @@ pub(super) fn adopt_members(deployment: &mut Deployment, mut voters: BTreeMap<u6
 
 fn adopt_settings(deployment: &mut Deployment, settings: &GovernedSettings) -> anyhow::Result<()> {
     deployment.private |= settings.is_private;
-    // until `--finish` has run, the ledger has neither a retention period nor governors
+    // Import the retention period only if the ledger has been configured. Before `init --finish`, it has neither a
+    // retention period nor governors.
     let is_set = settings.has_governors() || settings.keep_history_ms.is_some();
     if is_set && deployment.history_retention()? != settings.keep_history_ms.map(Duration::from_millis) {
         deployment.keep_history = settings.keep_history_ms.map_or(RETAIN_EVERYTHING.to_owned(), format_period);
@@ -154,7 +157,8 @@ fn adopt_settings(deployment: &mut Deployment, settings: &GovernedSettings) -> a
         certificates_required: settings.validators.required.min(2),
         ..deployment.clone()
     };
-    // the governors may have chosen a quorum that `init` does not offer
+    // Import the ledger's governors only if their keys and threshold pass the validation of `init`. The governors may
+    // since have chosen a quorum that `init` does not support.
     if settings.has_governors() && governed.governors().is_ok() {
         *deployment = governed;
     }

@@ -17,8 +17,8 @@ use crate::cli::doctor::RENEWAL_PERIOD;
 /// The validity period of TLS certificates, which matches the default of `seriatim cert issue`.
 const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(365 * 86_400);
 
-/// Creates the signing keys and the backup key of a new deployment. Later, a missing key is an error, because the ledger or the
-/// repository may depend on it.
+/// Creates the signing keys and the backup key of a new deployment. For an existing deployment, a missing key is an
+/// error, because the ledger or the backup repository may depend on it.
 pub(super) fn ensure_keys(directory: &DeploymentDirectory, previous: Option<&Deployment>) -> anyhow::Result<()> {
     let second = directory.deployment.second_prover.then_some(SECOND_PROVER_KEY);
     for name in [VALIDATOR_KEY, PROVER_KEY, BACKUP_KEY].into_iter().chain(second) {
@@ -49,13 +49,15 @@ struct RequiredCertificate {
     hosts: Vec<String>,
 }
 
-/// Lists the TLS certificates that a deployment needs. Release 0.4.0 issued the package's desk certificate without host
-/// names, and `with_desk_hosts = false` accepts such a certificate until its renewal.
+/// Lists the TLS certificates that a deployment needs.
+///
+/// `with_desk_hosts` decides whether the desk's certificate in a Debian package deployment must list the host names.
+/// Passing `false` keeps certificates from release 0.4.0 in use until their renewal.
 fn required_certificates(deployment: &Deployment, with_desk_hosts: bool) -> Vec<RequiredCertificate> {
     if !deployment.tls {
         return Vec::new();
     }
-    // within Kubernetes, a Service is also reached by its qualified name
+    // Include each Kubernetes Service's namespace-qualified name, because clients may connect by either name.
     let with_qualified = |names: &[&str]| -> Vec<String> {
         names.iter().flat_map(|name| [(*name).to_owned(), format!("{name}.{}.svc", deployment.namespace)]).collect()
     };
@@ -84,7 +86,8 @@ fn required_certificates(deployment: &Deployment, with_desk_hosts: bool) -> Vec<
 }
 
 impl RequiredCertificate {
-    /// When the certificate expires. `None` if it is missing, unusable, or for another role or other hosts.
+    /// Returns when the stored certificate expires. Returns `None` if it is missing or unusable, or was issued for a
+    /// different role or different hosts.
     fn expiry(&self, directory: &DeploymentDirectory) -> Option<SystemTime> {
         let files = directory.tls_files(&self.name);
         let has_names = tls::is_valid_for_names(&files.own.as_ref()?.certificate, &self.hosts);
@@ -124,10 +127,12 @@ pub(super) fn ensure_certificates(
     if is_new && !directory.path(CA_CERTIFICATE).exists() {
         Authority::open_or_create(&path)?.copy_to(&directory.path(""))?;
     }
-    // while the CA is being replaced, the operator lists both CAs in this file
+    // Copy the trusted CA file into every certificate's directory. During a CA rotation, the file contains both the old
+    // and the new CA.
     let trusted = directory.read(CA_CERTIFICATE)?;
     to_issue.iter().try_for_each(|it| directory.write(&format!("secrets/tls/{}/ca.crt", it.name), &trusted))?;
-    // Require the desk's host names only if the offline copies exist, which only release 0.5.0 and later write.
+    // Find the certificates to reissue. A desk certificate without host names is reissued only if the CA key is
+    // available and `offline/deployment` exists, which implies release 0.5.0 or later.
     let mut outdated = required_certificates(
         &directory.deployment,
         directory.path(super::offline::COPIES_DIRECTORY).exists() && path.join("ca.key").exists(),
@@ -164,7 +169,8 @@ pub(super) fn check_authority(directory: &DeploymentDirectory) -> anyhow::Result
 }
 
 impl DeploymentDirectory {
-    /// The expiry of each TLS certificate in the directory; `None` for one that has to be issued again.
+    /// Returns the name and expiry time of each of the deployment's TLS certificates. The time is `None` if the
+    /// certificate must be reissued.
     pub(in crate::cli) fn certificate_expiries(&self) -> Vec<(String, Option<SystemTime>)> {
         required_certificates(&self.deployment, false)
             .into_iter()

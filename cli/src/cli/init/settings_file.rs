@@ -1,11 +1,12 @@
-//! Files of `NAME=VALUE` lines that `seriatim init` shares with the operator, who may add lines of their own.
+//! Reads and updates the `NAME=VALUE` settings files that `seriatim init` generates, preserving any lines that the
+//! operator has added.
 
 use super::deployment::{Deployment, DeploymentDirectory};
 
 const OPERATOR_ENV: &str = "operator.env";
 const HEADER: &str = "# Written by `seriatim init`, which updates its own settings and keeps any that you add.";
 
-/// The settings that `init` owns. `None` removes a setting.
+/// The names and values of the settings that `init` manages in a file. A value of `None` removes the setting.
 pub(super) type Settings = Vec<(String, Option<String>)>;
 
 pub(super) fn settings<const N: usize>(settings: [(&str, Option<String>); N]) -> Settings {
@@ -40,12 +41,14 @@ pub(super) fn read(directory: &DeploymentDirectory, file: &str) -> Vec<(String, 
     pairs.map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned())).collect()
 }
 
-/// The last value of a setting in a file.
+/// Returns the value of the setting `name` in a file. If the setting appears more than once, the last value is
+/// returned.
 pub(super) fn read_value(directory: &DeploymentDirectory, file: &str, name: &str) -> Option<String> {
     read(directory, file).into_iter().rfind(|(line_name, _)| line_name == name).map(|(_, value)| value)
 }
 
-/// The archive's variables for a backup process that sees its keys in the directory `mount`.
+/// Returns the environment variables that make the backup process maintain an archive. `mount` is the directory in
+/// which that process finds its keys.
 pub(super) fn archive_variables(deployment: &Deployment, mount: &str) -> Settings {
     let Some(keep_log) = &deployment.keep_log else { return Settings::new() };
     settings([

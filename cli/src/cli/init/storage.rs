@@ -1,4 +1,5 @@
-//! The variables with which the backup process and the provers reach object storage, and the files that they name.
+//! The object storage settings of the backup process and the provers: environment variables, and the credential and
+//! certificate files that they refer to.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,8 +11,8 @@ use anyhow::Context;
 use super::deployment::{BACKUP_SECRETS_DIRECTORY, Deployment, DeploymentDirectory, Platform, STORAGE_ENV};
 use super::settings_file::quoted;
 
-/// The storage variables whose values are files to deploy. Token files are excluded, because the platform supplies and
-/// rotates them.
+/// The object storage environment variables whose values are paths of files that must be deployed. Token files are
+/// excluded, because the platform supplies and rotates them.
 const FILE_VARIABLES: [&str; 6] = [
     "AWS_CA_BUNDLE",
     "SSL_CERT_FILE",
@@ -20,20 +21,22 @@ const FILE_VARIABLES: [&str; 6] = [
     "GOOGLE_SERVICE_ACCOUNT_PATH",
     "SERVICE_ACCOUNT",
 ];
-/// The name prefix of deployed storage files. A hash of the content follows, so that changed content changes the
-/// settings and restarts the processes that use them.
+/// The file name prefix for deployed object storage credentials and certificates. A content hash follows the prefix, so
+/// that new content changes the settings and restarts the processes that use them.
 const COPY_PREFIX: &str = "storage-file-";
 
 pub(super) struct DeploymentStorage {
     pub(super) settings: StorageSettings,
-    /// The settings that `--backup-env` has replaced in this run.
+    /// The previously stored object storage settings, if this run replaced them with a `--backup-env` file.
     replaced_settings: Option<StorageSettings>,
-    /// The content of each file that is deployed, by the variable that names it.
+    /// The content of each credential or certificate file to deploy, keyed by the environment variable that refers to
+    /// it.
     file_contents: BTreeMap<&'static str, String>,
 }
 
 impl DeploymentStorage {
-    /// Reads the file of `--backup-env`, or else the settings that an earlier run stored in the directory.
+    /// Reads the object storage settings from the `--backup-env` file, or else from the copy that an earlier run stored
+    /// in the deployment directory.
     pub(super) fn read(directory: &Path, env_file: Option<&Path>, deployment: &Deployment) -> anyhow::Result<Self> {
         let stored = directory.join(STORAGE_ENV);
         let stored = if stored.exists() { StorageSettings::read_file(&stored) } else { Ok(StorageSettings::default()) };
@@ -41,8 +44,8 @@ impl DeploymentStorage {
             Some(file) => (StorageSettings::read_file(file).context("--backup-env")?, Some(stored.unwrap_or_default())),
             None => (stored?, None),
         };
-        // Do not check the stored settings of a release 0.4.0 deployment, because its operator may have completed them
-        // in the deployed file.
+        // Validate the object storage settings. Skip this for settings stored by release 0.4.0, because the operator
+        // may have added missing variables directly to the deployed file.
         if let Some(location) = deployment.bucket().filter(|_| env_file.is_some() || deployment.has_archive()) {
             settings.check(location).context("the backup process would refuse its storage settings (--backup-env)")?;
         }
@@ -52,7 +55,8 @@ impl DeploymentStorage {
             let copy = path.file_name().filter(|name| name.to_string_lossy().starts_with(COPY_PREFIX));
             let source = match copy {
                 _ if env_file.is_some() && (path.exists() || path.is_relative()) => path.to_owned(),
-                // the directory may have moved since the copy was made
+                // Find the stored copy by its file name, because the deployment directory may have moved since the path
+                // was saved.
                 Some(name) => directory.join(BACKUP_SECRETS_DIRECTORY).join(name),
                 None => continue,
             };
@@ -62,18 +66,20 @@ impl DeploymentStorage {
         Ok(Self { settings, replaced_settings, file_contents })
     }
 
-    /// Stores the settings with the paths of this machine, so that the operator's own commands can load them.
+    /// Saves the object storage settings with file paths that are valid on this machine, so that the operator's own
+    /// commands can load them.
     pub(super) fn save(&self, directory: &DeploymentDirectory) -> anyhow::Result<()> {
         self.write_files(directory, BACKUP_SECRETS_DIRECTORY)?;
         directory.write(STORAGE_ENV, &self.to_env_file(&directory.path(BACKUP_SECRETS_DIRECTORY).to_string_lossy()))
     }
 
-    /// The names and contents of the files to deploy.
+    /// Returns the contents of the credential and certificate files to deploy, keyed by file name.
     pub(super) fn files(&self) -> BTreeMap<String, &str> {
         self.file_contents.values().map(|content| (copy_name(content), content.as_str())).collect()
     }
 
-    /// Writes the storage files into a subdirectory, and removes old copies that no variable refers to.
+    /// Writes the object storage credential and certificate files into `subdirectory`, and removes old copies that no
+    /// variable refers to.
     pub(super) fn write_files(&self, directory: &DeploymentDirectory, subdirectory: &str) -> anyhow::Result<()> {
         let files = self.files();
         files.iter().try_for_each(|(name, content)| directory.write(&format!("{subdirectory}/{name}"), content))?;
@@ -87,7 +93,8 @@ impl DeploymentStorage {
         Ok(())
     }
 
-    /// The variables of a process that sees the files in the directory `mount`.
+    /// Returns the object storage environment variables, with the paths of deployed files rewritten to the directory
+    /// `mount`.
     pub(super) fn variables(&self, mount: &str) -> BTreeMap<String, String> {
         let mut variables = self.settings.variables().clone();
         for (variable, content) in &self.file_contents {
@@ -101,7 +108,8 @@ impl DeploymentStorage {
         self.variables(mount).iter().map(|(name, value)| format!("{name}={}\n", quoted(value))).collect()
     }
 
-    /// Whether `--backup-env` has dropped this variable. The prefixes cover those that release 0.4.0 left behind.
+    /// Whether a variable should be deleted because the new `--backup-env` file no longer sets it. This includes any
+    /// `AWS_`, `AZURE_` or `GOOGLE_` variable left over from release 0.4.0.
     pub(super) fn has_removed(&self, name: &str) -> bool {
         let is_for_storage = ["AWS_", "AZURE_", "GOOGLE_"].iter().any(|prefix| name.starts_with(prefix));
         !self.settings.variables().contains_key(name)

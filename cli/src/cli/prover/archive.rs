@@ -1,4 +1,5 @@
-//! The archive as a prover reads it. It is opened on demand, so a missing or unreachable repository never stops proving.
+//! Gives a prover read access to the archive. The repository is opened on demand, so that a missing or unreachable
+//! repository does not prevent proving.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -13,10 +14,11 @@ use ledger::merkle::assembly::{Subtree, SubtreeHashes};
 use proto::{Problem, ProblemKind};
 use tokio::sync::Mutex;
 
-/// How long an archive request is retried before the prover tries its peers, and then the archive again.
+/// How long a failing archive request is retried. After this time, the prover tries to get a checkpoint from another
+/// prover before it returns to the archive.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Where the archive is, and the files that give access to it.
+/// The archive's location, and the key and storage settings files that are needed to read it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ArchiveAccess {
     pub(super) location: String,
@@ -53,7 +55,8 @@ impl LazyArchive {
     }
 
     async fn read<T>(&self, read: impl FnOnce(&ArchiveReader) -> ArchiveRead<'_, T>) -> Result<T, Problem> {
-        // The lock is not held during a read, because a caller may stop polling a read without dropping it.
+        // Take the archive reader out of the mutex, so that the lock is not held during the read. A caller that stops
+        // polling this future without dropping it would otherwise block all other reads.
         let idle = self.reader.lock().await.take();
         let reader = match idle {
             Some(reader) => reader,

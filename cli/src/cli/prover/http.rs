@@ -50,7 +50,8 @@ pub(super) fn status_router(
 ) -> Router {
     let status = move || async move {
         let ProverMetrics(metrics) = metrics();
-        // After a restart, the prover checks no batch until the ledger has a new one, so use the last attested batch.
+        // Report the last attested batch if the prover has not checked a batch since it restarted, as happens on an
+        // idle ledger.
         let batch = if metrics.checked_batch == 0 { metrics.attested_batch } else { metrics.checked_batch };
         let replayed_batch = (metrics.configured && metrics.stuck_reason.is_none()).then_some(batch);
         axum::Json(PeerStatus { cluster, key: key.to_string(), replayed_batch })

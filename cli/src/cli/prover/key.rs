@@ -1,4 +1,4 @@
-//! The prover's signing key, which is created only at its first start.
+//! Loads the prover's signing key, and creates the key at the prover's first start.
 
 use ledger::signature::SigningKey;
 use prover::attester::is_used_directory;
@@ -7,8 +7,8 @@ use service::lost_state::Inventory;
 
 use super::settings::ProverConfig;
 
-/// The inventory entry that records that the prover's key was created. It is stored in the data directory, because the
-/// key file's whole volume may be lost.
+/// The name under which the data directory records that the prover's key was created. This record lets the prover
+/// detect a lost key, even if the key file's whole volume is lost.
 const KEY_INVENTORY_ENTRY: &str = "prover key";
 
 pub(super) fn prover_key(config: &ProverConfig) -> anyhow::Result<SigningKey> {
@@ -18,7 +18,8 @@ pub(super) fn prover_key(config: &ProverConfig) -> anyhow::Result<SigningKey> {
         accept_lost: config.accept_lost.as_deref(),
         consequence: "The prover will generate a new key, which you must register with `seriatim admin add-prover`",
     };
-    // Earlier releases wrote no inventory, so a used data directory also shows that a key existed.
+    // Create a key only if the prover never had one. Older releases did not record key creation, so a data directory
+    // that has been used before also counts as evidence of an earlier key.
     let key = file.open(|| {
         Ok(file.is_recorded()?
             || inventory.entries()?.contains(KEY_INVENTORY_ENTRY)

@@ -12,7 +12,8 @@ use service::metrics::{Metrics, MetricsWriter, count};
 pub(super) struct ProverMetrics(pub(super) AttesterMetrics);
 
 impl ProverMetrics {
-    /// Adds the prover's health conditions. The details may quote transactions, so only the log has them.
+    /// Adds the prover's health conditions to `report`. Error details appear only in the process log, because they may
+    /// contain transaction data.
     pub(super) fn check_health(&self, report: &mut HealthReport) {
         let stuck = "the prover is stuck: see its log for the cause";
         report.add_not_ready("prover_stuck", self.0.stuck_reason.is_some().then(|| stuck.to_owned()));

@@ -17,8 +17,8 @@ use tokio::time::timeout;
 
 use crate::cli::http::{self, ServerTrust};
 
-/// A checkpoint download fails after this long without data, and has no overall limit. The timeout allows the peer to
-/// load the checkpoint from disk first.
+/// How long a checkpoint download may receive no data before it fails. This leaves the other prover time to load the
+/// checkpoint from disk. The download has no overall time limit.
 const DOWNLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 

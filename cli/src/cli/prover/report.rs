@@ -1,5 +1,5 @@
-//! Tells the nodes whether this prover is healthy, and whether it could recover from the loss of its disk. `seriatim doctor` reads
-//! the reports there.
+//! Reports to the nodes whether this prover is healthy, and whether it could recover from the loss of its disk.
+//! `seriatim doctor` reads these reports from the nodes.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -23,10 +23,10 @@ use super::archive::LazyArchive;
 use super::peer::PeerProver;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
-/// A prover that has not reported for this long counts as stopped. It allows for several lost reports.
+/// How long a prover may send no report before it is considered stopped. The limit allows for several lost reports.
 pub(in crate::cli) const REPORT_AGE_MAX: Duration = Duration::from_secs(10);
-/// The initial and the maximum pause between probes of the peers and the archive. Early pauses are short, because those
-/// start at about the same time as the prover.
+/// The initial and the maximum delay between probes of the peer provers and the archive. The initial delay is short,
+/// because the peers and the backup process start at about the same time as this prover.
 const PROBE_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
 
 pub(super) struct Reporter {
@@ -73,7 +73,8 @@ impl Reporter {
         recovery.send_modify(|it| it.recovery_problems.push("its peers and archive have not responded yet".to_owned()));
         let mut pause = PROBE_BACKOFF.0;
         loop {
-            // Skip the probe if the ledger is unreachable, which a separate health condition reports.
+            // Probe the peers and the archive only if the ledger is reachable. An unreachable ledger is reported as a
+            // separate health condition.
             if let Ok(coverage) = self.ledger.coverage(Consistency::Local).await {
                 let report = self.probe(&coverage).await;
                 let problems = report.recovery_problems.join("; ");
@@ -90,7 +91,8 @@ impl Reporter {
     async fn probe(&self, coverage: &Coverage) -> wire::ProverReport {
         let pruned = BatchSet::from(1..=coverage.earliest_evidence_batch.saturating_sub(1));
         let probes = join_all(self.peers.iter().map(|peer| self.probe_peer(peer, &pruned))).await;
-        // the list may name this prover itself, or one prover twice
+        // Count the distinct keys of other provers, because `--peers` may include this prover, or list one prover
+        // twice.
         let peer_keys: BTreeSet<_> = probes.iter().flatten().filter(|key| **key != self.key.to_string()).collect();
         let mut report = wire::ProverReport {
             reachable_peers: peer_keys.len().try_into().unwrap_or(u32::MAX),
@@ -106,7 +108,8 @@ impl Reporter {
         let Some(archive) = &self.archive else { return report };
         match archive.contents().await.map(|contents| pruned.difference(&contents.in_history_of(coverage).batches)) {
             Ok(missing) if missing.is_empty() => report.can_replay_archive = true,
-            // an archive that begins late still serves a prover that has fallen behind
+            // Report an incomplete archive only if no peer is usable. An archive without the earliest batches can still
+            // help a lagging prover catch up.
             Ok(missing) => {
                 report.recovery_problems.extend(peer_keys.is_empty().then(|| format!("the archive lacks {missing}")))
             }
@@ -115,8 +118,8 @@ impl Reporter {
         report
     }
 
-    /// Returns a peer's public key if the peer has replayed every pruned batch. Such a peer has a checkpoint from which
-    /// the nodes' retained history is enough to catch up.
+    /// Checks that another prover has replayed every batch that the nodes have pruned, and returns its public key. Only
+    /// then could this prover recover from that prover's checkpoint and the nodes' retained history.
     async fn probe_peer(&self, peer: &PeerProver, pruned: &BatchSet) -> anyhow::Result<String> {
         let status = peer.status().await?;
         ensure!(status.cluster == self.cluster, "it proves another ledger");

@@ -14,7 +14,7 @@ use tls::Files;
 use super::archive::ArchiveAccess;
 
 service::settings! {
-    /// Settings of a prover, as far as they are given.
+    /// A prover's settings from flags, environment variables or a file, before defaults are applied.
     ProverConfigSettings {
         /// The ledger's name
         #[arg(long, env = "SERIATIM_CLUSTER", value_name = "NAME")]
@@ -88,7 +88,7 @@ service::settings! {
 pub(super) struct ProverConfig {
     /// The ledger's name.
     pub(super) cluster: String,
-    /// The address that HTTP listens on.
+    /// The listen address of the prover's HTTP server.
     pub(super) http_listen: SocketAddr,
     /// The nodes that the prover follows.
     pub(super) nodes: AddressList,
@@ -98,11 +98,11 @@ pub(super) struct ProverConfig {
     pub(super) key_file: PathBuf,
     /// The value of `--accept-lost`, which allows the prover to start although the named state was lost.
     pub(super) accept_lost: Option<String>,
-    /// Certificate files; `None` leaves connections unsecured.
+    /// The TLS certificate files. If `None`, connections are unencrypted.
     pub(super) tls: Option<Files>,
     /// Another prover's checkpoint to start from, if this prover has none yet.
     pub(super) initial_checkpoint: Option<PathBuf>,
-    /// The provers that checkpoints are downloaded from.
+    /// The HTTP addresses of the provers from which this prover can download a checkpoint.
     pub(super) peers: Vec<String>,
     /// The archive that pruned batches are read from.
     pub(super) archive: Option<ArchiveAccess>,

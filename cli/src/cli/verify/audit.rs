@@ -164,7 +164,8 @@ impl LedgerArguments {
         Ok(AuditSummary::new(trusted, update, options, start_batch, report, supplies, record))
     }
 
-    /// Connects to the given endpoints, with the other cluster members that they report as fallbacks.
+    /// Connects to the configured endpoints. The other cluster members, as reported by those endpoints, are added as
+    /// fallbacks.
     async fn client(&self, cluster: ClusterId) -> anyhow::Result<Client> {
         let members = self.endpoints.client()?.ledger(cluster).connect()?.fetch_cluster().await?.members;
         let is_given =
@@ -189,8 +190,9 @@ impl LedgerArguments {
     }
 }
 
-/// Refuses a checkpoint from a different history, because replaying from it would make a correct ledger look faulty. If
-/// the checkpoint's batch is pruned or no node serves it, the check passes and the replay reports the problem.
+/// Checks that a replay checkpoint belongs to this ledger's history, because replaying from a different history would
+/// make a correct ledger look faulty. If the checkpoint's batch cannot be fetched, the check is skipped, and the replay
+/// reports the problem.
 async fn check_checkpoint(client: &Client, archive: Option<&dyn LogArchive>, end: &Frontier) -> anyhow::Result<()> {
     if end.batch == 0 {
         return Ok(());
@@ -213,10 +215,12 @@ async fn check_checkpoint(client: &Client, archive: Option<&dyn LogArchive>, end
 /// How long a node may take to send the batch at which a checkpoint ends.
 const CHECKPOINT_BATCH_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The maximum number of node-reported members to use as fallback endpoints. Each member may cost a timeout.
+/// The maximum number of additional cluster members to use as fallback endpoints. The limit bounds the delay, because
+/// every unreachable member costs one timeout.
 const FALLBACK_MEMBERS_MAX: usize = 16;
 
-/// Adds advice if the first batches have been pruned.
+/// Converts an audit failure into a CLI error. If the nodes have pruned the first batches, the error suggests using a
+/// checkpoint or the archive.
 fn with_advice(fault: AuditFault) -> anyhow::Error {
     let is_pruned = matches!(&fault, AuditFault::Problem(problem) if problem.kind == ProblemKind::PositionUnavailable);
     let fault = anyhow::Error::from(fault);

@@ -118,8 +118,8 @@ fn open_trust_file(arguments: &VerifyBackupArguments) -> anyhow::Result<Option<T
     Ok(file)
 }
 
-/// Verifies the backup. `trusted` holds the ledger name and the newest head from the trust file. The returned flag says
-/// whether the backup contains that head.
+/// Verifies the backup. `trusted` is the trust file's ledger name and newest head. Returns the backup, a summary of its
+/// contents, and whether it contains the trusted head.
 fn verify(
     backup: Backup,
     arguments: &VerifyBackupArguments,

@@ -1,4 +1,4 @@
-//! Options of `verify receipt` and `verify proof` that specify the expected result and the address book.
+//! Options shared by `verify receipt` and `verify proof`: the result that the user expects, and the address book.
 
 use std::path::{Path, PathBuf};
 

@@ -175,8 +175,8 @@ fn replay_evidence(file: &Path, checkpoint: Option<&Path>, attestation: &Attesta
     result.map_err(|reason| anyhow::anyhow!("the attestation is not valid: {reason}"))
 }
 
-/// Checks that the trust file trusts the attestation's prover as of the last attested batch, and that the attested
-/// history does not conflict with the trust file's newest head.
+/// Checks that the attestation's prover was trusted at the last attested batch, according to the trust file. Also
+/// checks that the attested history does not conflict with the trust file's newest head.
 fn check_against_trust_file(
     file: &TrustFile,
     attestation: &Attestation,

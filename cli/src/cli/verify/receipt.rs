@@ -55,8 +55,8 @@ pub(super) fn run(arguments: &ReceiptArguments) -> anyhow::Result<ExitCode> {
     })
 }
 
-/// Verifies the receipt and prints the report. The outer error means that no report was printed. The inner result is
-/// the command's result for a valid receipt.
+/// Verifies the receipt and prints the report. The outer `Result` is an error if verification fails, in which case
+/// nothing is printed. The inner `Result` is an error if a valid receipt does not match `--expect`.
 fn verify_and_report(arguments: &ReceiptArguments, view: &mut Value) -> anyhow::Result<anyhow::Result<ExitCode>> {
     arguments.trust.refuse_prover_flags("a receipt has no attestations: use `seriatim verify proof`")?;
     let (mut trusted, book) = (arguments.trust.load()?, arguments.expected.load_address_book()?);

@@ -54,8 +54,8 @@ pub(super) fn run(arguments: &SettlementProofArguments) -> anyhow::Result<ExitCo
     })
 }
 
-/// Verifies the proof and prints the report. The outer error means that no report was printed. The inner result is the
-/// command's result for a valid proof.
+/// Verifies the proof and prints the report. The outer `Result` is an error if verification fails, in which case
+/// nothing is printed. The inner `Result` is an error if a valid proof does not match `--expect`.
 fn verify_and_report(arguments: &SettlementProofArguments) -> anyhow::Result<anyhow::Result<ExitCode>> {
     let (mut trusted, book) = (arguments.trust.load()?, arguments.expected.load_address_book()?);
     let expectation = arguments.expected.expectation(&book)?;

@@ -1,4 +1,4 @@
-//! The supply of each asset at the end of a replay.
+//! Computes the total supply of each asset after the ledger's history has been replayed.
 
 use std::collections::BTreeMap;
 
@@ -19,11 +19,11 @@ pub(super) struct AssetSupply {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Decimals {
-    /// Enough trusted nodes have signed the asset's description.
+    /// The required number of trusted nodes signed the asset's decimals.
     Signed(u8),
     /// A node reported the decimals, but too few trusted nodes signed them.
     Unverified(u8),
-    /// The node has no description of the asset, or no node responded.
+    /// The issuer has not published the asset's decimals, or no node responded.
     Unknown,
 }
 
@@ -50,7 +50,7 @@ async fn fetch_decimals(asset: &AssetType, client: &Client, nodes: &TrustedNodes
             let is_signed = signed.signers_among(&nodes.keys) >= nodes.required.max(1);
             if is_signed { Decimals::Signed(decimals) } else { Decimals::Unverified(decimals) }
         }
-        // Earlier releases do not sign asset descriptions.
+        // Fall back to the unsigned asset description, because nodes of earlier releases do not sign descriptions.
         Ok(Some(_)) | Err(_) => match client.description(asset, Consistency::Linearizable).await {
             Ok(Some(description)) => Decimals::Unverified(description.decimals),
             Ok(None) | Err(_) => Decimals::Unknown,

@@ -1,5 +1,5 @@
-//! The keys that a verification trusts, taken from a trust file or from flags, and the list of assumptions printed at
-//! the end.
+//! Loads the trusted keys for `verify` commands from a trust file or from flags, and collects the unverified
+//! assumptions that these commands print.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -18,7 +18,7 @@ use crate::cli::trust::{check_ledger_name, with_waiting_notice};
 /// and not by the argument parser.
 const TRUST_VARIABLE: &str = "SERIATIM_TRUST";
 
-/// The trust file of a verification.
+/// The `--trust` option, which specifies the trust file for a `verify` command.
 #[derive(Debug, Args)]
 pub(super) struct TrustFileArgument {
     /// Trust file created by `seriatim trust init`, which lists the trusted public keys [env: SERIATIM_TRUST]
@@ -53,7 +53,7 @@ pub(super) struct TrustArguments {
     /// [default: a majority]
     #[arg(long, value_name = "COUNT")]
     require: Option<usize>,
-    /// The same as --require
+    /// Number of nodes that must have signed the head. The same as --require
     #[arg(long, value_name = "COUNT", conflicts_with = "require")]
     require_nodes: Option<usize>,
     /// Without a trust file: key of a prover that you trust; repeat for several. If omitted, attestations are not
@@ -70,7 +70,8 @@ pub(super) struct TrustArguments {
 #[derive(Debug)]
 pub(super) struct TrustContext {
     source: TrustSource,
-    /// The number of node signatures that the flags require. This can only raise the threshold of `source`.
+    /// The number of node signatures required on the command line. It can raise the trust source's threshold, but
+    /// cannot lower it.
     nodes_required: usize,
     provers_required: usize,
     assumptions: TrustAssumptions,
@@ -83,8 +84,8 @@ enum TrustSource {
 }
 
 impl TrustArguments {
-    /// Fails if prover flags were given. Commands that do not check attestations call this so that users do not assume
-    /// otherwise.
+    /// Fails if prover flags were given. Commands that do not check attestations call this, so that the flags are not
+    /// silently ignored.
     pub(super) fn refuse_prover_flags(&self, reason: &str) -> anyhow::Result<()> {
         ensure!(self.prover_keys.is_empty() && self.require_provers.is_none(), "{reason}");
         Ok(())
@@ -183,7 +184,8 @@ impl TrustContext {
         self.assumptions.nodes(nodes);
     }
 
-    /// Records the assumption that the ledger has not forked, for use when no head could be compared.
+    /// Records the assumption that the ledger has not forked or been rolled back, which cannot be checked without a
+    /// trust file.
     pub(super) fn assume_no_fork(&mut self) {
         self.assumptions
             .add("that the ledger has not forked or been rolled back (checking this requires a trust file)");
@@ -287,7 +289,7 @@ impl TrustContext {
         self.assumptions.print();
     }
 
-    /// Returns the unverified assumptions for the JSON field `collect_assumptions`.
+    /// Returns the unverified assumptions as a JSON array, for the output field `taken_on_trust`.
     pub(super) fn assumptions_json(&self) -> Value {
         self.assumptions.to_json()
     }

@@ -58,7 +58,7 @@ pub(super) fn invalid_file_error(file_kind: &str, fault: &InvalidFile, trusted: 
     anyhow!("the {file_kind} is not valid: {reason}")
 }
 
-/// The report on a valid receipt or proof, compared with the user's expectation.
+/// A report of what a valid receipt or proof establishes, and whether that matches the user's `--expect` options.
 pub(super) struct FileReport<'a> {
     file: &'a VerifiedFile,
     arguments: &'a ExpectationArguments,
@@ -104,8 +104,8 @@ impl<'a> FileReport<'a> {
         transaction.events.iter().filter(is_shown).map(json::event).collect()
     }
 
-    /// Prints the report, as JSON added to `view` if that is given, and otherwise as text. Fails if the expectation is
-    /// not met.
+    /// Prints the report as text, or as additional fields of the JSON object `view` if it is given. Fails if the file
+    /// does not match `--expect`.
     pub(super) fn finish(self, trusted: &mut TrustContext, view: Option<Value>) -> anyhow::Result<ExitCode> {
         self.record_assumptions(trusted);
         let is_transaction_missing = self.file.transactions.iter().any(|it| it.transaction.is_none());

@@ -49,7 +49,7 @@ it. To state that you mean minor units, write `1000 USD --minor-units`.
 Interrupting a command does not cancel a transaction that it has submitted. Use --reference, so that
 you can safely run the command again.")]
 pub(crate) struct WalletArguments {
-    /// The party's key file or party file. After a rotation, NAME.key stands for the keys that NAME.party lists
+    /// The party's key file or party file. After a key rotation, NAME.key refers to the keys listed in NAME.party
     #[arg(
         long,
         alias = "key-file",
@@ -76,10 +76,11 @@ pub(crate) struct WalletArguments {
     /// Print JSON instead of text
     #[arg(long, global = true)]
     pub(super) json: bool,
-    /// State that amounts without a decimal point are in minor units, so that the wallet neither warns nor asks
+    /// Confirm that amounts without a decimal point are in minor units, so that the wallet does not warn or prompt
     #[arg(long, global = true)]
     pub(super) minor_units: bool,
-    /// Do not ask for confirmation to sign a request, reapply policy changes, or use minor units or an unissued asset
+    /// Do not ask for confirmation before signing a request, reapplying policy changes, or using minor units or an
+    /// unissued asset
     #[arg(long, global = true)]
     pub(super) yes: bool,
     #[command(subcommand)]
@@ -87,7 +88,8 @@ pub(crate) struct WalletArguments {
 }
 
 impl WalletArguments {
-    /// Whether the command submits a transaction and prints its outcome. `settle` reports on a whole file instead.
+    /// Whether the command submits a transaction and prints its outcome. False for `wallet settle`, which reports on a
+    /// whole trade file.
     pub(crate) const fn submits_transaction(&self) -> bool {
         self.command.signs_without_counterparty()
             || self.command.signs_policy_change()
@@ -116,7 +118,7 @@ impl WalletArguments {
 }
 
 impl WalletCommand {
-    /// Whether the command needs the party's spend quorum for one transaction.
+    /// Whether the command signs a single transaction, which requires a quorum of the party's spend keys.
     pub(super) const fn signs_transaction(&self) -> bool {
         self.signs_without_counterparty()
             || matches!(self, Self::Swap(SwapCommand::Countersign(_) | SwapCommand::Submit { .. }))
@@ -296,7 +298,7 @@ pub(super) enum WalletCommand {
     History,
     /// Look up a payment or terms by reference
     Find {
-        /// The reference
+        /// The reference to look up
         reference: ReferenceForms,
         /// The party that owns the reference [default: this party]
         #[arg(long, value_name = "PARTY")]

@@ -1,5 +1,5 @@
-//! The text form of the files that wallets exchange: hexadecimal digits between two marker lines, with a version and a
-//! checksum. The format survives text editors, and email clients that quote and wrap lines.
+//! ASCII armour for the files that wallets exchange: hexadecimal digits between BEGIN and END lines, with a version and
+//! a checksum. The format survives text editors, and email clients that quote and wrap lines.
 
 use std::io;
 use std::path::Path;
@@ -18,7 +18,8 @@ const ADVICE_BY_KIND: [(&str, &str); 3] = [
 ];
 const CHECKSUM_TAG: &[u8; 16] = b"seriatim swap...";
 const CHECKSUM_BYTES: usize = 4;
-/// The file size limit, which fits the largest offer and acceptance when encoded as UTF-16 and quoted in an email.
+/// The maximum size of an armoured file. It allows for the largest swap offer and acceptance, even when encoded as
+/// UTF-16 and quoted in an email.
 const FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 const LINE_BYTES: usize = 32;
 
@@ -28,7 +29,7 @@ pub(super) fn read(file: &Path) -> io::Result<Result<String, &'static str>> {
     if !metadata.is_file() || metadata.len() > FILE_BYTES_MAX {
         return Ok(Err("the path is not a regular file, or the file is larger than 4 MiB"));
     }
-    // the block itself is ASCII, whatever encoding the mail around it has
+    // Fall back to lossy decoding. The armoured block is ASCII, so the encoding of the surrounding email is irrelevant.
     let lossy = |_| std::fs::read(file).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
     seams::files::read_text(file).or_else(lossy).map(Ok)
 }
@@ -45,7 +46,7 @@ pub(super) fn encode(kind: &str, version: u8, content: &[u8]) -> String {
     format!("-----BEGIN SERIATIM {kind}-----\n{}\n-----END SERIATIM {kind}-----\n", lines.join("\n"))
 }
 
-/// Decodes the version and the content between the marker lines for `kind`. Surrounding text is ignored.
+/// Decodes the version and the content between the BEGIN and END lines for `kind`. Surrounding text is ignored.
 pub(super) fn decode(text: &str, kind: &str, version_max: u8) -> Result<(u8, Vec<u8>), String> {
     let is_decoration = |character: &char| character.is_whitespace() || ">=-–—\u{200b}\u{feff}".contains(*character);
     let text: String =

@@ -1,4 +1,4 @@
-//! Presents the questions that an ambiguous trade file raises, either as terminal prompts or in an error message.
+//! Asks the user how to interpret an ambiguous trade file, either in terminal prompts or in an error message.
 
 use std::io::{self, Write};
 

@@ -21,7 +21,8 @@ pub(super) struct HistoryEntry {
     net_changes: BTreeMap<AssetType, i128>,
     /// For each asset, the parties that paid this party or were paid by it.
     counterparties: BTreeMap<AssetType, BTreeSet<Party>>,
-    /// The references of the payments and terms that name the party.
+    /// The settlement references in this transaction that involve the wallet's party, each paired with the party that
+    /// owns the reference.
     references: Vec<(Party, SettlementReference)>,
 }
 
@@ -32,7 +33,8 @@ pub(super) async fn read(client: &Client, party: Party) -> anyhow::Result<(u64, 
     let mut first_batch = 1;
     let changes = loop {
         match fetch_changes(client, party, first_batch, newest_batch).await {
-            // more batches may be pruned during the read
+            // If the requested batches were pruned, restart from the earliest retained batch. This can happen
+            // repeatedly, because pruning continues during the read.
             Err(Problem { kind: ProblemKind::PositionUnavailable, earliest_batch: Some(earliest), .. })
                 if earliest > first_batch =>
             {
@@ -79,7 +81,8 @@ fn changes_in_batch(party: Party, update: &Update) -> Vec<HistoryEntry> {
     };
     update.consumed.iter().for_each(|consumed| count(consumed.spender, &consumed.output, -1));
     update.created.iter().for_each(|output| count(output.place.sequence, output, 1));
-    // an output that was created and consumed in the same batch is listed only as consumed
+    // Also credit outputs that were created and consumed within this batch, because the update lists them only as
+    // consumed.
     let is_created_here = |consumed: &&Consumed| {
         update.records.first().is_some_and(|first| consumed.output.place.sequence >= first.sequence)
     };
@@ -101,7 +104,8 @@ fn changes_in_batch(party: Party, update: &Update) -> Vec<HistoryEntry> {
 /// Fetches the transaction, and adds its counterparties and references to the history entry.
 async fn with_counterparties(client: &Client, party: Party, change: HistoryEntry) -> anyhow::Result<HistoryEntry> {
     let status = client.transaction(&change.record.transaction, Consistency::Local, true).await?;
-    // the transaction has just been pruned, or the node lags behind
+    // Return the entry unchanged if the transaction body is unavailable, because it was just pruned or the node is
+    // lagging.
     let Some(body) = status.body else { return Ok(change) };
     let received = ReceivedTransaction::decode(&body).context("cannot decode a transaction in the history")?;
     let mut nets: BTreeMap<(AssetType, Party), i128> = BTreeMap::new();
@@ -144,7 +148,7 @@ async fn with_counterparties(client: &Client, party: Party, change: HistoryEntry
     Ok(HistoryEntry { counterparties, references: for_party.flat_map(|event| event.references).collect(), ..change })
 }
 
-/// A log time in the format of RFC 3339.
+/// Formats a log time as an RFC 3339 timestamp.
 pub(super) fn format_log_time(log_time: ledger::LogTime) -> String {
     let time = UNIX_EPOCH.checked_add(Duration::from_millis(log_time.unix_millis()));
     time.map_or_else(|| log_time.to_string(), |time| humantime::format_rfc3339_seconds(time).to_string())

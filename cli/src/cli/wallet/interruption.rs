@@ -1,4 +1,4 @@
-//! Reports the state of a write when SIGINT or SIGTERM interrupts it.
+//! Reports whether a wallet command had submitted its transaction when SIGINT or SIGTERM interrupted the command.
 
 use std::io::{self, Write};
 use std::sync::{Arc, MutexGuard};
@@ -20,7 +20,8 @@ const PRINT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a submission may take before the command prints a waiting notice. This is longer than a leader failover.
 const WAITING_NOTICE_DELAY: Duration = Duration::from_secs(5);
 
-/// Tracks the current stage of a write, for reporting on interruption. Clones share the state.
+/// Tracks how far a command has progressed in submitting its transaction, so that a signal handler can report it.
+/// Clones share the state.
 #[derive(Debug, Clone, Default)]
 pub(super) struct WriteProgress(Arc<Mutex<WriteStage>>);
 
@@ -30,7 +31,7 @@ enum WriteStage {
     Preparing,
     Submitted(Unresolved),
     ChangingPolicy,
-    /// The command prints its own result.
+    /// The write has finished. The command prints the result, so the signal handler prints nothing.
     Finished,
 }
 
@@ -83,7 +84,8 @@ impl WriteProgress {
     }
 
     fn interrupt(&self, signal: i32, as_json: bool) {
-        // the lock is held until the process exits, so that the command cannot submit anything after the report
+        // Hold the lock until the process exits, so that the command cannot submit anything after the report is
+        // printed.
         let stage = self.stage();
         let (report, text) = match &*stage {
             WriteStage::Finished => return,
@@ -109,7 +111,7 @@ impl WriteProgress {
     }
 }
 
-/// The `detail` of an unknown outcome in JSON.
+/// Builds the JSON `detail` field for a transaction whose outcome is unknown.
 pub(super) fn unknown_outcome_detail(token: &Unresolved, problem: &Problem) -> Value {
     let (transaction, valid_until) = (token.transaction().to_string(), history::format_log_time(token.valid_until()));
     json!({ "transaction": transaction, "valid_until": valid_until, "problem": json::problem(problem) })
@@ -124,11 +126,11 @@ pub(super) fn unknown_outcome_text(token: &Unresolved, problem: &Problem) -> Str
     )
 }
 
-/// Terminates the process by re-raising the signal. After an ordinary exit, a shell would continue its script with the
+/// Terminates the process by re-raising the signal, so that a calling shell script also stops instead of making its
 /// next payment.
 fn terminate(signal: i32) -> ! {
     pkcs11::close_sessions();
-    // process 1 cannot be killed by its own signal
+    // Do not re-raise the signal when running as PID 1, which cannot be killed by its own signal.
     if std::process::id() != 1 {
         drop(signal_hook::low_level::emulate_default_handler(signal));
     }

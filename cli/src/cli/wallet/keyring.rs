@@ -1,6 +1,8 @@
-//! The party that a command acts for, the keys that are available for it, and its party file.
+//! Loads the private keys of the wallet's party, and maintains its party file (the local list of its keys and policy
+//! changes).
 //!
-//! Invariant: key files are never replaced or deleted, and a party file loses a key only after the ledger has retired that key.
+//! Invariant: key files are never replaced or deleted, and a key is removed from the party file only after the ledger
+//! has retired that key.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -65,11 +67,12 @@ impl AvailableKey {
     }
 }
 
-/// The files that `--key` and `--sign-with` name. Finding them needs neither a ledger nor an HSM.
+/// The key files and party file specified by `--key` and `--sign-with`. They are located without contacting the ledger
+/// or an HSM.
 pub(super) struct KeyFiles {
     pub(super) path: PathBuf,
     sign_with: Vec<KeySource>,
-    /// Whether the command may need more than a spend quorum.
+    /// Whether to open every key, instead of only enough keys to sign a transaction.
     needs_all_keys: bool,
     pub(super) stored_party_file: Option<(PathBuf, PartyFile)>,
     /// The founding key at `path`, or the error from loading it. The key is read only once, because it may come from a
@@ -103,7 +106,8 @@ impl KeyFiles {
         }
     }
 
-    /// Opens the keys. A party file's keys may be offline, so the reasons why some are unavailable are returned as well.
+    /// Opens the private keys. Returns the opened keys, and text that explains why any others are unavailable, for
+    /// example because they are stored offline.
     pub(super) async fn open_keys(&self, policy: &Policy) -> anyhow::Result<(Vec<AvailableKey>, String)> {
         let (mut keys, mut unavailable_reasons) = (Vec::new(), String::new());
         let primary_source = pkcs11_source(&self.path).unwrap_or_else(|| KeySource::File(self.path.clone()));
@@ -122,7 +126,8 @@ impl KeyFiles {
         sources.sort_by_key(KeySource::is_in_hsm);
         for source in sources {
             let public = self.stored_party_file.as_ref().and_then(|(_, file)| file.public_key_of(&source));
-            // Files of release 0.4.0 record no public keys, so only the token can tell whether its key is needed.
+            // Skip an HSM key with no recorded public key if the key files already reach the spend threshold. Party
+            // files of release 0.4.0 record no public keys, so identifying the key would require opening the HSM.
             let spend_key_files = policy
                 .spend
                 .keys
@@ -162,7 +167,8 @@ pub(super) struct Keyring {
     pub(super) available_keys: Vec<AvailableKey>,
     /// The reasons why other keys could not be opened, formatted to be appended to an error message.
     pub(super) unavailable_reasons: String,
-    /// The change that the party file recorded as unfinished when the command started, unless the ledger was restored since.
+    /// The policy change that an earlier command started but did not finish, according to the party file. `None` if
+    /// there is no such change, or if the ledger has since been restored from a backup.
     pub(super) unfinished_change: Option<PolicyChange>,
 }
 
@@ -177,13 +183,15 @@ impl Keyring {
         let cluster = client.cluster().await?.identity.cluster;
         let status = loop {
             let found = files.stored_party_file.clone();
-            // a founding key remains valid on every ledger on which it was not replaced
+            // Ignore a party file that belongs to another ledger, because the founding key may still be valid on this
+            // ledger.
             files.stored_party_file.take_if(|(_, file)| {
                 files.founding_key.is_ok() && file.ledger.is_some_and(|recorded| recorded != cluster)
             });
             let consistency = if files.stored_party_file.is_some() { Consistency::Linearizable } else { consistency };
             let status = client.policy(&party.map_or_else(|| files.party(), Ok)?, consistency).await?;
-            // a concurrent rotation changes both the file and the policy
+            // Reload the party file and retry if it has changed, because a concurrent key rotation modifies both the
+            // file and the policy.
             match load_party_file(&files.path)? {
                 newest if newest == found => break status,
                 newest => files.stored_party_file = newest,
@@ -205,7 +213,7 @@ impl Keyring {
         let mut keyring =
             Self { client: client.clone(), files, status, available_keys, unavailable_reasons, unfinished_change };
         if is_behind {
-            // the file may be read-only, such as a mounted secret
+            // Ignore a failure to update the party file, which may be read-only (a mounted secret, for example).
             drop(keyring.record_changes().await);
         }
         keyring.enable_reads();
@@ -235,7 +243,8 @@ impl Keyring {
         }
     }
 
-    /// The available keys that satisfy a condition, each once. Key files come first, because they need no login.
+    /// Returns the available keys that satisfy `predicate`, without duplicates. Key files come before HSM keys, because
+    /// they need no login.
     pub(super) fn keys_matching(&self, predicate: impl Fn(&PublicKey) -> bool) -> Vec<AvailableKey> {
         let mut seen = BTreeSet::new();
         let mut keys = self.available_keys.clone();
@@ -278,7 +287,8 @@ impl Keyring {
         }
     }
 
-    /// Fails if the ledger is private and no key can read. On an open ledger, only warns about retired keys.
+    /// Checks that an available key can sign read credentials. If none can, fails on a private ledger; on a public
+    /// ledger, only warns about unusable keys.
     pub(super) fn check_reader(&self) -> anyhow::Result<()> {
         match self.require_reader() {
             Err(fault) if self.client.is_known_private() => return Err(fault),
@@ -337,8 +347,10 @@ impl Keyring {
         Ok(path)
     }
 
-    /// Durably lists these keys in the party file, with the marker secret if the founding key is available.
-    /// `pending_change` is the change that is about to be submitted or prepared.
+    /// Durably saves `keys` and the pending policy change in the party file.
+    ///
+    /// If the founding key is available, this also saves `marker_secret`, the secret with which desks encrypt their
+    /// on-ledger hold and cancellation records.
     pub(super) async fn save(
         &mut self,
         keys: &[AvailableKey],
@@ -347,7 +359,8 @@ impl Keyring {
         let (party, mut secret) = (self.party(), self.party_file().marker_secret);
         if secret.is_none() && self.available_keys.iter().any(|key| key.public_key() == PublicKey::from(party)) {
             secret = match self.client.marker_secret(&*self.signer()).await {
-                // under a policy, the founding key may be the broken key that is being replaced
+                // Fail only if the party has no signing policy yet. Otherwise, ignore the error, because the user may
+                // be replacing a broken founding key.
                 Err(problem) if self.status.id().is_none() => return Err(problem.into()),
                 derived => derived.ok(),
             };
@@ -362,7 +375,7 @@ impl Keyring {
             for key in listed.chain(keys).collect::<Vec<_>>() {
                 key.add_to_party_file(file, &path, &policy);
             }
-            // a concurrent command may have finished the same change
+            // Record the policy change as unfinished, unless a concurrent command has already recorded it as committed.
             if let Some(entry) =
                 unfinished.filter(|entry| file.changes.iter().all(|signed| signed.change != entry.change))
             {
@@ -372,14 +385,15 @@ impl Keyring {
         .await
     }
 
-    /// Copies the committed changes to the party file, and returns them.
+    /// Fetches the party's committed policy changes from the ledger, saves them in the party file, and returns them.
     pub(super) async fn record_changes(&mut self) -> anyhow::Result<Vec<SignedPolicyChange>> {
         let changes: Vec<_> = self.policy_records().await?.into_iter().map(|record| record.signed).collect();
         self.update_party_file(|file| file.record(&changes)).await?;
         Ok(changes)
     }
 
-    /// Returns the keys that only earlier policies contain, together with the keys of discarded changes.
+    /// Returns the party's retired keys: keys that appear only in earlier policies, and keys from policy changes that
+    /// the user discarded after a ledger restore.
     pub(super) async fn fetch_retired_keys(&self) -> anyhow::Result<BTreeSet<PublicKey>> {
         let records =
             self.policy_records().await?.into_iter().filter(|record| record.state.revision <= self.status.revision());
@@ -387,12 +401,13 @@ impl Keyring {
         Ok(&retired_keys(self.party(), &changes) | &self.party_file().discarded_keys)
     }
 
-    /// Records a change that has committed, and removes the keys that it retired from the party file.
+    /// Records a committed policy change in the party file, and removes retired keys from the file.
     pub(super) async fn record_and_prune(&mut self, approved: Option<u64>) -> anyhow::Result<()> {
         let (retired, policy) = (retired_keys(self.party(), &self.record_changes().await?), self.policy());
         let obsolete: Vec<_> =
             self.available_keys.iter().filter(|key| retired.contains(&key.public_key())).cloned().collect();
-        // a missing file may be on a detached drive, unless every key that could be listed has been found
+        // Remove missing key files from the party file only if all of the policy's non-recovery keys were found.
+        // Otherwise, a missing file may be a current key on a detached drive.
         let is_complete = self.status.pending_recovery().is_none()
             && policy
                 .keys()
@@ -437,7 +452,7 @@ pub(super) fn effective_policy(status: &PolicyStatus) -> Policy {
     status.policy().cloned().unwrap_or_else(|| Policy::single(status.party.into()))
 }
 
-/// The ledger's incarnation, which changes with every restore.
+/// Returns the ledger's incarnation, a random id that changes whenever the ledger is restored from a backup.
 pub(super) fn incarnation(client: &Client) -> Option<[u8; 16]> {
     client.ledger_in_use()?.incarnation()
 }
@@ -453,7 +468,7 @@ pub(super) fn load_party_file(key: &Path) -> anyhow::Result<Option<(PathBuf, Par
 
 fn load_founding_key(file: &Path) -> anyhow::Result<Key> {
     Key::load(file).with_context(|| match shell::quote_path(file) {
-        // a URI may contain a PIN
+        // Omit the PKCS#11 URI from the message, because it may contain a PIN.
         _ if pkcs11_source(file).is_some() => "--key cannot be used".to_owned(),
         name if file.exists() => format!("the key in {name} cannot be used"),
         name if PartyFile::beside(file) == file => {

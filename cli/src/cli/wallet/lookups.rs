@@ -70,7 +70,8 @@ pub(super) async fn find_by_reference(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns a warning that a reference that was not found may still have been used, if the ledger has pruned references.
+/// If the ledger has pruned old references, returns a warning that a seemingly unused reference may have been used
+/// earlier.
 pub(super) fn pruned_references_warning(pruned: Option<ForgottenReferences>) -> Option<String> {
     pruned.map(|pruned| {
         format!(
@@ -113,7 +114,7 @@ pub(super) async fn write_receipt(
     Ok(ExitCode::SUCCESS)
 }
 
-/// `wallet terms`. Unknown terms count as a failure.
+/// Runs `wallet terms`, which prints the status of the terms. Returns a failure exit code if the terms are not found.
 pub(super) async fn print_terms_status(client: &Client, id: &TermsId, as_json: bool) -> anyhow::Result<ExitCode> {
     let status = client.terms_status(id, Consistency::Linearizable).await?;
     let (status_name, ended_by) = status.parts();

@@ -1,7 +1,8 @@
-//! `wallet rotate` and `wallet policy`.
+//! `wallet rotate` and `wallet policy`: commands that show and change a party's signing policy.
 //!
-//! Every change stores its new keys, lists them in the party file beside the old ones, and only then submits. The party file
-//! records the unfinished change, so a repeated or concurrent run submits the same one.
+//! Before submitting a policy change, the wallet saves the new keys and adds them to the party file alongside the old
+//! keys. The party file also records the unfinished change, so that a repeated or concurrent run submits the same
+//! change.
 
 mod arguments;
 mod roles;
@@ -38,12 +39,12 @@ pub(super) use roles::change_risks;
 pub(super) use rollback::reapply;
 pub(super) use show::{action_text, duration_text, query, warn_of_recovery};
 
-/// The minimum and maximum pause between the batches with which `complete --wait` advances log time. The recovery delay
-/// needs at least one batch per hour to keep running.
+/// The minimum polling interval of `policy complete --wait`. Each poll commits a batch to advance log time, because the
+/// recovery delay counts down only if the ledger commits at least one batch per hour.
 const RECOVERY_POLL_INTERVAL_MIN: Duration = Duration::from_millis(200);
 const RECOVERY_POLL_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
-/// The error of a policy change that may have committed.
+/// The error returned when it is unknown whether a policy change committed.
 #[derive(Debug)]
 pub(super) struct UnknownChangeOutcome;
 
@@ -57,9 +58,9 @@ impl std::fmt::Display for UnknownChangeOutcome {
 /// The details to report, and the follow-up actions to take, once a policy change is in force.
 #[derive(Default)]
 pub(super) struct ChangeSummary {
-    /// Whether the change was in force before this command.
+    /// Whether the policy change had already committed before this command ran.
     was_already_committed: bool,
-    /// The policy version that the owner has set with this command.
+    /// The policy version that this command installed, which the party file records as approved by the party's owner.
     approved_version: Option<u64>,
     new_key: Option<AvailableKey>,
     withdraws_proposals: bool,
@@ -72,7 +73,8 @@ impl WalletSession {
             PolicyEdit::Set(roles) => {
                 ensure!(*roles != RoleOptions::default(), "no change was specified: see `policy set --help`");
                 let (policy, added_keys) = roles.apply(self.keys.policy()).await?;
-                // Setting the same policy again invalidates a request that this wallet has prepared.
+                // Skip an unchanged policy, unless this wallet has prepared another change. In that case, set the
+                // policy again to invalidate the prepared change.
                 if self.keys.status.policy() == Some(&policy) && self.keys.party_file().unfinished_change.is_none() {
                     eprintln!(
                         "the policy is unchanged, so signed requests stay valid: `seriatim wallet request cancel` cancels them"
@@ -115,7 +117,7 @@ impl WalletSession {
             policy = policy_with(key.public_key());
             added_keys.push(summary.new_key.insert(key).clone());
         }
-        // starting the same recovery again would restart its delay
+        // Do not resubmit a recovery that is already pending, because that would restart its delay.
         if self.keys.status.pending_recovery().is_some_and(|pending| pending.policy == policy) {
             return self.finish_change(ChangeSummary { was_already_committed: true, ..summary }).await;
         }
@@ -165,8 +167,8 @@ impl WalletSession {
         self.submit_change(&self.keys.status.complete_recovery()?, ChangeSummary::default()).await
     }
 
-    /// Returns false while a recovery is pending, and true if the party's last change satisfies `is_expected`. Fails
-    /// otherwise.
+    /// Returns true if the key recovery has ended with the expected action, such as a veto, and false if it is still
+    /// pending. Fails if no recovery is pending and the last policy change does not satisfy `is_expected`.
     async fn has_recovery_ended(&self, is_expected: fn(&PolicyAction) -> bool) -> anyhow::Result<bool> {
         if self.keys.status.pending_recovery().is_some() {
             return Ok(false);
@@ -183,7 +185,8 @@ impl WalletSession {
         active.extend(self.keys.status.pending_recovery().iter().flat_map(|pending| pending.policy.keys()));
         let (path, policy) = (self.keys.party_file_path().await?, self.keys.policy());
         self.keys.available_keys.extend(generated_keys(&path).filter(|key| policy.may_read(&key.public_key())));
-        // a retired founding key still provides the marker secret
+        // Find the keys that are not in the policy. Allow a retired founding key, because desks need a secret that is
+        // derived from it.
         let unknown =
             self.keys.keys_matching(|key| !active.contains(key) && *key != PublicKey::from(self.keys.party()));
         for key in unknown.iter().filter(|key| !self.keys.is_listed(key)) {
@@ -222,7 +225,8 @@ impl WalletSession {
         self.keys.status.id().map_or(0, |id| id.version)
     }
 
-    /// Signs a change with the available keys and saves the party file. Then submits the change, or writes a request.
+    /// Signs a policy change with the available keys and saves the party file. Then submits the change, or writes a
+    /// signing request if `--prepare` was given.
     async fn sign_and_submit_change(
         &mut self,
         SignedPolicyChange { change, .. }: SignedPolicyChange,
@@ -239,7 +243,8 @@ impl WalletSession {
         }
         if let (None, Err(missing)) = (&self.request_file, request.require_complete()) {
             let advice = "add keys with --sign-with, or collect signatures with --prepare FILE";
-            // a recovery expects the party's own keys to be missing
+            // Do not list unavailable keys in the error for a recovery, because the party's regular keys are expected
+            // to be lost.
             let unavailable = if is_recovery { "" } else { &self.keys.unavailable_reasons };
             let missing = || anyhow::anyhow!("nothing was submitted, because {missing}{unavailable}: {advice}");
             return Err(retired_key_error.unwrap_or_else(missing));
@@ -250,7 +255,7 @@ impl WalletSession {
             if !added_keys.is_empty() || change.previous.is_none() {
                 self.keys.save(&added_keys, Some(&change)).await?;
             } else if self.keys.stored_path().is_some() {
-                // the file may be read-only, such as a mounted secret
+                // Ignore a failure to update the party file, which may be read-only (a mounted secret, for example).
                 drop(self.keys.save(&[], Some(&change)).await);
             }
             summary.warnings = self.local_risks(policy, &added_keys).await?;
@@ -265,7 +270,8 @@ impl WalletSession {
         }
     }
 
-    /// The risks of a new policy that an offline signer cannot see.
+    /// Returns the warnings about a new policy that offline signers cannot produce, because the checks need this
+    /// wallet's files or the ledger's state.
     async fn local_risks(&self, policy: &Policy, added_keys: &[AvailableKey]) -> anyhow::Result<Vec<String>> {
         let mut risks = Vec::new();
         if self.keys.status.pending_recovery().is_some() {
@@ -301,7 +307,8 @@ impl WalletSession {
     ) -> anyhow::Result<ExitCode> {
         let records = self.keys.policy_records().await?;
         let earlier = records.iter().find(|record| record.signed.change == signed.change);
-        // reporting success would suggest that a vetoed recovery is pending, or that a newer one was vetoed
+        // Fail if this recovery step committed earlier but has been superseded. Reporting success would wrongly suggest
+        // that a vetoed recovery is pending, or that a newer recovery was vetoed.
         ensure!(
             matches!(signed.change.action, PolicyAction::Set(_)) || earlier.is_none() || earlier == records.last(),
             "this change committed earlier, but was later superseded: see `seriatim wallet policy show --history`"
@@ -315,7 +322,8 @@ impl WalletSession {
             .await
     }
 
-    /// Refuses a change from before a restore that would install a key which the owner has since discarded.
+    /// Fails if `policy` would reinstate a key that the user discarded after a ledger restore, unless `--yes` was
+    /// given.
     pub(super) fn refuse_discarded_keys(&self, policy: Option<&Policy>) -> anyhow::Result<()> {
         let added_keys = &policy.map(Policy::keys).unwrap_or_default() - &self.keys.policy().keys();
         match added_keys.intersection(&self.keys.party_file().discarded_keys).next().filter(|_| !self.skips_prompts) {
@@ -326,8 +334,8 @@ impl WalletSession {
         }
     }
 
-    /// Cancels all open requests by setting the current policy again. The policy gets a new id, to which no existing
-    /// request refers.
+    /// Cancels all open signing requests by setting the current policy again. This changes the policy id, which
+    /// invalidates every existing request.
     pub(super) async fn cancel_requests(&mut self, request: Option<&SigningRequest>) -> anyhow::Result<ExitCode> {
         if let Some(request) = request {
             let signed = request.signed_change().context("this is a transaction request, which expires by itself: to cancel all of the party's requests now, omit the file")?;
@@ -352,8 +360,8 @@ impl WalletSession {
         self.finish_change(ChangeSummary { was_already_committed: true, ..ChangeSummary::default() }).await
     }
 
-    /// Reports a change that is in force. Any failure after this point is only a warning, so that the user does not
-    /// think that the change failed.
+    /// Records and reports a committed policy change. Later failures are reported as warnings, so that the user does
+    /// not think that the change itself failed.
     async fn finish_change(&mut self, summary: ChangeSummary) -> anyhow::Result<ExitCode> {
         let ChangeSummary { was_already_committed, approved_version, new_key, withdraws_proposals, mut warnings } =
             summary;
@@ -408,7 +416,7 @@ async fn submit(client: &Client, signed: &SignedPolicyChange) -> anyhow::Result<
     let problem = match client.relay_policy_change(signed).await {
         Ok(ChangeOutcome::Applied(status)) => return Ok(status),
         Ok(ChangeOutcome::Refused(refusal)) => return Err(refusal.into()),
-        // a cluster that is held after a restore has accepted nothing yet
+        // Report a definite failure, because a restored cluster accepts no submissions until it is reopened.
         Err(problem) if problem.kind == ProblemKind::NotInitialized => {
             bail!("nothing was changed: {}", problem.message)
         }

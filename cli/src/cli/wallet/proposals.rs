@@ -13,7 +13,8 @@ use serde_json::Value;
 use super::history;
 use crate::cli::naming::NameFormatter;
 
-/// Lists the open proposals that name this party. Expired ones come last, with the command that returns their funds.
+/// Lists the open proposals that involve `party`. Expired proposals are listed last, with the command that refunds
+/// them.
 pub(super) async fn list(client: &Client, book: &AddressBook, party: Party, as_json: bool) -> anyhow::Result<ExitCode> {
     let (mut all, mut after) = (Vec::new(), None);
     let log_time = loop {

@@ -1,6 +1,8 @@
-//! `--prepare` and `wallet request`: collects signatures from officers on separate machines, for any write.
+//! `--prepare` and `wallet request`: collect the signatures for a transaction or policy change from key holders
+//! (officers) on separate machines.
 //!
-//! A request fixes the signed bytes, so it commits at most once, whichever quorum signs it and however often it is submitted.
+//! A signing request contains the exact bytes to sign, so it commits at most once, regardless of which keys sign it or
+//! how often it is submitted.
 
 mod file;
 mod review;
@@ -126,7 +128,7 @@ pub(super) fn print(CommandOutput { text, mut json }: CommandOutput, outcome: Op
 }
 
 impl WalletSession {
-    /// Writes an unsigned request to the file that `--prepare` names.
+    /// Writes an unsigned signing request to the file specified by `--prepare`.
     pub(super) async fn prepare_request(&self, operation: RequestedOperation) -> anyhow::Result<ExitCode> {
         self.write_request(SigningRequest::new(&self.client, &self.keys.status, operation).await?)
     }
@@ -192,7 +194,8 @@ impl WalletSession {
     async fn submit_group_members(&self, members: Vec<Prepared>, request: &SigningRequest) -> anyhow::Result<ExitCode> {
         let members = members.into_iter().map(Prepared::finish).collect::<Result<Vec<_>, _>>()?;
         members.last().into_iter().for_each(|last| self.progress.mark_submitted(&last.unresolved()));
-        // the member that caused a rejection, or else the last one
+        // Report the outcome of the transaction that caused the atomic group's rejection, or otherwise of the group's
+        // last transaction.
         let is_cause = |outcome: &Outcome| !matches!(outcome.rejection(), Some(Rejection::GroupMemberRejected { .. }));
         let outcome = self.client.submit_group(&members).await.into_iter().max_by_key(is_cause);
         let outcome = outcome.context("the request is empty")?;
@@ -206,7 +209,8 @@ impl WalletSession {
     }
 }
 
-/// Whether the transaction only merges its signer's positions, as an account does before a payment with too many inputs.
+/// Whether the transaction only merges its signer's positions. A merge is needed before a payment that would otherwise
+/// have too many inputs.
 fn is_merge(body: &Body) -> bool {
     let Intent::Movements(movements) = &body.intent else { return false };
     let mut contracts = movements.inputs.iter().map(|input| &input.contract).chain(&movements.outputs);
@@ -214,7 +218,7 @@ fn is_merge(body: &Body) -> bool {
         && contracts.all(|contract| matches!(contract, Contract::Position(it) if body.signers == [it.owner]))
 }
 
-/// Records an account's transactions instead of signing them. The account then stops, and submits nothing.
+/// A signer for `--prepare` that records transaction bodies instead of signing them, so that nothing is submitted.
 #[derive(Debug)]
 pub(super) struct RecordingSigner {
     reader: Arc<dyn Signer>,

@@ -1,4 +1,4 @@
-//! The commands that act with a party's key.
+//! Runs the wallet commands that need a party's key, such as `issue`, `transfer` and `propose`.
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -31,20 +31,22 @@ const PROPOSAL_VALIDITY_MS: u64 = 3_600_000;
 pub(super) struct WalletSession {
     pub(super) client: Client,
     pub(super) keys: Keyring,
-    /// The request file to write instead of signing and submitting.
+    /// The path given with `--prepare`. If set, the command writes a signing request there instead of signing and
+    /// submitting.
     pub(super) request_file: Option<PathBuf>,
-    /// The signer that is used instead of the keys while a request is prepared.
+    /// A placeholder signer for `--prepare`, which records transactions instead of signing them.
     pub(super) recorder: Arc<RecordingSigner>,
     pub(super) skips_prompts: bool,
     pub(super) book: AddressBook,
     pub(super) book_file: PathBuf,
     pub(super) json: bool,
     pub(super) progress: WriteProgress,
-    /// Set if the command's reference is treated as unused, although the ledger may have pruned an earlier use.
+    /// A warning that the command's reference may have been used before. It is set if the reference was not found but
+    /// the ledger has pruned old references.
     pub(super) reference_warning: OnceLock<String>,
-    /// Whether to warn if a number without a decimal point counts minor units of an asset with decimals.
+    /// Whether to warn when an amount without a decimal point is interpreted as minor units (such as cents).
     pub(super) warns_of_minor_units: bool,
-    /// Whether a user at a terminal can be asked to confirm a doubtful input.
+    /// Whether the command may prompt the user for confirmation in a terminal.
     pub(super) may_prompt: bool,
 }
 
@@ -53,7 +55,8 @@ impl WalletSession {
         if command.signs_transaction() && self.request_file.is_none() {
             self.keys.require_spend_quorum()?;
         }
-        // The user who prepares a request for officers often has only the retired founding key.
+        // Skip the read access check for `--prepare` on a public ledger, because the preparer often has only the
+        // retired founding key.
         if self.request_file.is_none() || self.client.is_known_private() {
             self.keys.check_reader()?;
         }
@@ -161,7 +164,7 @@ impl WalletSession {
         Ok(account.on_submit(move |token| progress.mark_submitted(token)))
     }
 
-    /// The account for an operation with a reference.
+    /// Opens the party's account and attaches the `--reference` value, if given, to its operations.
     async fn account_with_reference(&self, reference_option: ReferenceOption) -> anyhow::Result<Account> {
         let (reference, account) = (self.new_reference(reference_option).await?, self.account().await?);
         Ok(match reference {
@@ -170,7 +173,8 @@ impl WalletSession {
         })
     }
 
-    /// The reference for a new operation. Fails if the party has used it in any of its forms.
+    /// Returns the `--reference` value, if given. Fails if the party has already used that reference or a look-alike
+    /// spelling of it.
     pub(super) async fn new_reference(
         &self,
         reference_option: ReferenceOption,
@@ -187,7 +191,8 @@ impl WalletSession {
         Ok(Some(new.clone()))
     }
 
-    /// Reads `SYMBOL@ISSUER`, a symbol of the address book, or else the symbol of an asset that this party issues.
+    /// Parses an asset written as `SYMBOL@ISSUER` or `SYMBOL`. A bare symbol is looked up in the address book; if it is
+    /// not there, this party is taken as the issuer.
     pub(super) fn asset(&self, text: &str) -> Result<AssetType, NameFault> {
         match self.book.asset(text) {
             Err(NameFault::NoIssuer(symbol)) => Ok(AssetType { symbol, issuer: self.keys.party() }),
@@ -218,7 +223,7 @@ impl WalletSession {
         Ok(quantity)
     }
 
-    /// The open proposal with these terms.
+    /// Fetches the open proposal for `terms`. Fails if there is none, or if it does not involve this party.
     async fn proposal(&self, terms: &TermsId) -> anyhow::Result<Proposal> {
         let Some(found) = self.client.proposal(terms, Consistency::Linearizable).await? else {
             match self.client.terms_status(terms, Consistency::Linearizable).await?.parts() {
@@ -286,7 +291,8 @@ impl WalletSession {
     ) -> anyhow::Result<ExitCode> {
         let (reference, account) = (self.new_reference(reference_option).await?, self.account().await?);
         let (from, quantity, wallet) = (account.party(), self.quantity(amount, &asset).await?, account.wallet());
-        // A command names no inputs, so other payments cannot invalidate it while it waits for signatures.
+        // With `--prepare`, prefer a transfer command, whose inputs the ledger selects. Other payments then cannot
+        // invalidate it while signatures are being collected.
         if self.request_file.is_some()
             && wallet.balance(&from, &asset).free >= quantity
             && wallet.positions(&from, &asset).len() <= self.client.cluster().await?.limits.command_inputs_max
@@ -350,7 +356,8 @@ impl WalletSession {
         }
     }
 
-    /// Warns about an asset that was never issued, and asks for confirmation in a terminal. Scripts may propose before the issue.
+    /// Warns if the asset has never been issued, and asks for confirmation in a terminal. This is not an error, because
+    /// a script may propose a trade before the asset is issued.
     pub(super) async fn confirm_issued(&self, asset: &AssetType) -> anyhow::Result<()> {
         let status = match self.client.asset_status(asset, Consistency::Linearizable).await {
             Err(problem) if problem.kind == proto::ProblemKind::Unsupported => return Ok(()),
@@ -386,7 +393,8 @@ impl WalletSession {
         Ok(ExitCode::SUCCESS)
     }
 
-    /// Prints an outcome, with the terms if they are new. Only a committed transaction counts as a success.
+    /// Prints a transaction's outcome, including `terms` in JSON output. Returns a success exit code only if the
+    /// transaction committed.
     pub(super) fn print_outcome(&self, outcome: &Outcome, terms: Option<&Terms>) -> anyhow::Result<ExitCode> {
         self.progress.finish();
         let (status_name, detail) = match outcome {

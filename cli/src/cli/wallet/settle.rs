@@ -31,9 +31,9 @@ use crate::cli::signals::{EXIT_INTERRUPTED, stop_requested};
 
 /// The settlement strategy, which is the same as a desk's default.
 const STRATEGY: &str = "shards:4:200";
-/// How much of the file is read at once.
+/// The size of each read from the trade file, in bytes.
 const CHUNK_BYTES: usize = 256 * 1024;
-/// The maximum number of line reports that are printed together.
+/// The maximum number of trade file lines whose results are printed in one write.
 const REPORTS_PER_CHUNK: usize = 256;
 
 #[derive(Debug, Args)]
@@ -118,7 +118,7 @@ pub(super) async fn run(wallet: SettleContext, arguments: SettleArguments) -> an
     if let Some(output) = arguments.output.as_deref().filter(|path| !is_standard_stream(path)) {
         check_output(output, &input, &wallet)?;
     }
-    // the engine would wait for ever for a ledger that is down
+    // Check that the ledger is reachable first, because the desk engine would otherwise wait for it indefinitely.
     wallet.client.position(Consistency::Linearizable).await?;
     let engine = match Engine::open(wallet.client.clone(), engine_options(&wallet, arguments.new_journal)?) {
         Err(DeskFault::InUse(_)) => {
@@ -145,7 +145,8 @@ pub(super) async fn run(wallet: SettleContext, arguments: SettleArguments) -> an
     };
     let mut engine_task = tokio::spawn(Arc::clone(&engine).run());
     tokio::select! {
-        // In-flight transactions are stored in the outbox, and the next run finishes them.
+        // Cancelling either branch is safe: in-flight transactions are stored in the outbox, and the next run completes
+        // them.
         fault = &mut engine_task => Err(fault?.into()),
         result = settled => result,
     }
@@ -213,14 +214,14 @@ fn read_chunks(input: File) -> impl futures::Stream<Item = io::Result<Bytes>> {
 }
 
 fn engine_options(wallet: &SettleContext, new_journal: bool) -> anyhow::Result<EngineOptions> {
-    // NAME.party shares the journal of NAME.key
+    // Map `NAME.party` to `NAME.key`, so that both files use the same journal directory.
     let key_file = &wallet.key_file;
     let key_file =
         if PartyFile::beside(key_file) == *key_file { key_file.with_extension("key") } else { key_file.clone() };
     let mut data_dir = key_file.into_os_string();
     data_dir.push(".desk");
     let data_dir = PathBuf::from(data_dir);
-    // the party keeps its name in the address book; else it is named after its key's file, if that name is free
+    // Use the party's name from the address book. Otherwise, use the key file's name if no other party has it.
     let (book, party) = (AddressBook::load(&wallet.address_book)?, wallet.keys.party());
     let stem =
         wallet.key_file.file_stem().and_then(|stem| KeyDirectory::party_name_from_stem(&stem.to_string_lossy()).ok());
@@ -240,7 +241,7 @@ fn engine_options(wallet: &SettleContext, new_journal: bool) -> anyhow::Result<E
 struct SinglePartyKeys {
     name: String,
     signer: Arc<dyn Signer>,
-    /// Used instead of `signer` if the party has a party file or a policy.
+    /// The party file, which is used instead of `signer` if the party has a stored party file or a signing policy.
     file: Option<PartyFile>,
 }
 
@@ -361,7 +362,7 @@ async fn report_results(run: FileRun, arguments: &SettleArguments, json: bool) -
     if arguments.output.is_some() {
         response_file = response_file.write(&response_writer.finish().await?);
     }
-    // standard error may be the pipe that has been closed
+    // Ignore a write error, because standard error may be a closed pipe.
     drop(writeln!(io::stderr(), "{}", summary(&counts, arguments.dry_run)));
     response_file.finish().context(
         "the response file is incomplete. Run the same command again to rewrite it, which settles nothing twice",

@@ -36,9 +36,9 @@ use file::{AcceptedOffer, SignedOffer};
 pub(super) use arguments::SwapCommand;
 pub(super) use outcome::print as print_outcome;
 
-/// How long an offer is valid by default, in milliseconds: as long as a proposal.
+/// The default validity period of a swap offer, in milliseconds. It equals the default for proposals.
 const DEFAULT_OFFER_VALIDITY_MS: u64 = 3_600_000;
-/// How far the clock of the party that offers may be ahead, in milliseconds.
+/// How far the offering party's clock may be ahead of this wallet's clock, in milliseconds.
 const CLOCK_SKEW_MS_MAX: u64 = 60_000;
 
 /// The two legs of a swap, from the point of view of this wallet's party.
@@ -178,7 +178,8 @@ impl WalletSession {
             self.confirm_swap(&swap_legs).await?;
         }
         let share = self.build_share(&swap_legs, reference_option).await?;
-        // Use the terms' nonce, so that a repeated command uses the same nonce.
+        // Use the terms' nonce as the transaction's nonce, so that the nonce does not change if the command is run
+        // again.
         let prepared = offer.complete(&Context { nonce: offer.terms().nonce, ..context }, offer.terms(), &share)?;
         if self.request_file.is_some() {
             return self
@@ -189,7 +190,7 @@ impl WalletSession {
         self.write_acceptance(signed, SwapAcceptance::new(&prepared, &self.keys.party())?, &output).await
     }
 
-    /// Finishes `countersign` with the transaction that officers have signed.
+    /// Completes `wallet countersign` using the signed transaction from a signing request.
     pub(super) async fn countersign_from_request(
         &self,
         offer: &str,
@@ -247,15 +248,18 @@ impl WalletSession {
                 .prepare_request(RequestedOperation::Swap(prepared.body().clone().into(), accepted.text()))
                 .await;
         }
-        // An offer signed by less than a quorum must be confirmed before the whole quorum signs the swap.
+        // If fewer keys than the spend threshold signed the offer, ask the user to confirm before signing the swap with
+        // a full quorum.
         if !has_quorum && !is_expected {
             self.confirm_swap(&swap_legs).await?;
         }
         self.submit_signed(offer, self.client.sign_with(&*self.keys.signer(), prepared).await?).await
     }
 
-    /// Returns an unknown outcome if the acceptor has rotated its keys: an earlier run may have sent this party's signature, to which
-    /// the acceptor can still add a new one.
+    /// Checks a swap acceptance's signatures against the counterparty's current keys. Returns `None` if they are valid.
+    ///
+    /// If the signing keys were retired, returns an unknown outcome, because the swap could still commit: an earlier
+    /// run may have sent this party's signature, and the counterparty can sign again.
     async fn check_acceptor_keys(
         &self,
         offer: &SwapOffer,
@@ -277,7 +281,7 @@ impl WalletSession {
         }
     }
 
-    /// Finishes `submit` with the signatures of a request.
+    /// Completes `wallet submit` using the signatures collected in a signing request.
     pub(super) async fn submit_from_request(
         &self,
         accepted: &str,
@@ -293,7 +297,8 @@ impl WalletSession {
         let signed = prepared.finish()?;
         self.progress.mark_submitted(&signed.unresolved());
         let outcome = self.client.submit(&signed).await;
-        // another acceptance of the same terms may have spent the inputs in the meantime
+        // After a rejection, check whether the swap has settled anyway, because another acceptance of the same terms
+        // may have committed first.
         if outcome.rejection().is_some()
             && let Some(winner) = outcome::settling_transaction(&self.client, offer.terms()).await?
         {
@@ -371,7 +376,7 @@ impl WalletSession {
         Ok(())
     }
 
-    /// Builds this party's share of the swap: its reference, and the positions that pay its leg.
+    /// Builds this party's contribution to the swap transaction: its reference, and the positions that pay its leg.
     async fn build_share(&self, swap_legs: &SwapLegs, reference_option: ReferenceOption) -> anyhow::Result<SwapShare> {
         let (reference, account) = (self.new_reference(reference_option).await?, self.account().await?);
         let Leg { payer, asset, quantity, .. } = swap_legs.pays;
@@ -453,9 +458,11 @@ impl WalletSession {
     }
 }
 
-/// The acceptance that writing this file would replace. Fails if the file has other content.
+/// Reads the acceptance that is already stored in `file`, if any. Fails if the file contains anything that must not be
+/// overwritten.
 fn earlier_acceptance(file: &Path, offer: &SwapOffer) -> anyhow::Result<Option<AcceptedOffer>> {
-    // an acceptance that can settle for longer than the new one must stay, because `outcome` needs it
+    // Do not overwrite an acceptance that expires later than the new one, because it may still settle and
+    // `wallet outcome` needs it.
     let is_replaced = |earlier: &AcceptedOffer| {
         earlier.signed.offer.terms() == offer.terms() && earlier.signed.offer.valid_until() <= offer.valid_until()
     };
@@ -464,8 +471,8 @@ fn earlier_acceptance(file: &Path, offer: &SwapOffer) -> anyhow::Result<Option<A
     would_overwrite(file).then(|| AcceptedOffer::read(file).ok().filter(is_replaced).with_context(refusal)).transpose()
 }
 
-/// Returns the reference of the existing file, which a rewrite must preserve even if `--reference` is omitted. Without
-/// the reference, the same trade could settle a second time by another method.
+/// Returns the existing swap file's reference, so that renewing the swap preserves it even if `--reference` is omitted.
+/// Without the reference, the same trade could settle a second time by another method.
 fn preserve_reference(
     requested: ReferenceOption,
     earlier: Option<&SettlementReference>,
@@ -483,7 +490,7 @@ fn preserve_reference(
 }
 
 fn validity_ms(expires_in: Option<Duration>, context: &Context) -> anyhow::Result<u64> {
-    // Use half of the ledger's maximum, which leaves the other half for clock skew.
+    // Limit the offer's validity to half of the ledger's maximum validity period, to leave a margin for clock skew.
     let validity_max = context.limits.validity_ms_max / 2;
     match expires_in.map(saturating::millis) {
         None => Ok(DEFAULT_OFFER_VALIDITY_MS.min(validity_max)),

@@ -104,7 +104,8 @@ async fn operators_see_the_cluster_and_change_it() {
     let cluster = TestCluster::start(3).await;
     let endpoint = cluster.address(cluster.follower().await);
     let endpoint_flags = ["--endpoint", "127.0.0.1:1", "--endpoint", endpoint.as_str()];
-    // a node is ready before there is an incarnation, and then again after it has registered its start
+    // Wait until all nodes are ready and the cluster has an incarnation id. A node is ready before that id is assigned,
+    // but then becomes unready until it has registered its start.
     eventually(|| async {
         let shown = stdout_text(&run(&[&["admin", "status"][..], &endpoint_flags].concat()).await);
         let ready = shown.lines().filter(|line| line.contains("ready")).count();
@@ -250,11 +251,12 @@ async fn alice_and_bob_swap_from_the_command_line() {
         moved.find(|moved| moved["asset"] == cash).unwrap()["quantity"].as_str().unwrap().to_owned()
     };
     let nets: Vec<String> = history.as_array().unwrap().iter().map(net).collect();
-    // issued, locked, settled, locked, withdrawn, received
+    // Alice's net cash changes are, in order: issuance, proposal, settlement, second proposal, its withdrawal, and a
+    // payment from Bob.
     assert_eq!(nets, ["1000", "0", "-100", "0", "0", "30"]);
 }
 
-/// Covers containers, in which the command runs as process 1.
+/// In a container the command runs as process 1, for which the kernel ignores `SIGTERM` unless a handler is installed.
 #[test]
 #[ignore = "needs root"]
 fn a_command_running_as_process_1_exits_on_sigterm() {
@@ -283,7 +285,7 @@ fn a_command_running_as_process_1_exits_on_sigterm() {
 
 #[test]
 fn a_process_that_may_use_only_one_core_starts_without_a_warning() {
-    // the child inherits this thread's cores
+    // Pin this thread to one core, so that the child process inherits that CPU affinity.
     let mut cores = rustix::thread::CpuSet::new();
     cores.set(rustix::thread::sched_getcpu());
     rustix::thread::sched_setaffinity(None, &cores).unwrap();

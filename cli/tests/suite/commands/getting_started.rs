@@ -61,7 +61,7 @@ async fn a_script_proposes_and_accepts_after_history_was_pruned() {
     let endpoint = wallets.endpoint.as_str();
     assert!(run(&["admin", "keep-history", "10s", "--endpoint", endpoint]).await.status.success());
     let alice = wallets.run_ok("alice", &["keygen"]).await;
-    // the other party is named by its address instead of its key
+    // Refer to Bob by his address instead of his hexadecimal key, to test both forms.
     let bob = wallets.json("bob", &["keygen"]).await["address"].as_str().unwrap().to_owned();
     wallets.run_ok("alice", &["issue", "CASH", "1_000"]).await;
     wallets.run_ok("bob", &["issue", "BOND", "50"]).await;
@@ -113,7 +113,8 @@ async fn invalid_wallet_input_is_refused_with_its_cause() {
         let reported = wallets.run_failing("alice", command).await;
         assert!(reported.contains(cause), "{command:?}: {reported}");
     }
-    // without an issuer, the asset is one of the payer's own, which Bob does not have
+    // `CASH` without an issuer means an asset issued by the payer. Bob holds only Alice's `CASH`, so the transfer
+    // fails.
     let reported = wallets.run_failing("bob", &["transfer", &alice, "1", "CASH"]).await;
     assert!(
         reported.contains(&format!("cannot pay with CASH@{bob}; this party has CASH@{alice}: 400 Insufficient: ")),
@@ -140,7 +141,7 @@ async fn invalid_wallet_input_is_refused_with_its_cause() {
         balance.as_array().unwrap().iter().find(|row| row["asset"].as_str().unwrap().starts_with("MUCH@"));
     assert_eq!(large_balance.unwrap()["free"], "340282366920938463463374607431768211454");
 
-    // a look-up needs no key, and `--json` may be anywhere in the command
+    // Check that a transaction lookup needs no key file, and that `--json` may precede the subcommand.
     let issued = wallets.json("bob", &["issue", "MORE", "1"]).await;
     let transaction = issued["detail"]["transaction"].as_str().unwrap();
     let endpoints = format!(" {}, 127.0.0.1:1", wallets.endpoint);
@@ -192,8 +193,8 @@ async fn a_development_cluster_restarts_on_its_data_when_its_ports_are_taken() {
     };
     let mut wallets = Wallets::for_endpoint("127.0.0.1:1");
     wallets.run_ok("alice", &["keygen"]).await;
-    // Binding the default ports later could break another test's cluster. Occupying the fourth default port makes this
-    // cluster choose other ports.
+    // Occupy the fourth default port, so that this cluster chooses other ports. The test later binds the cluster's
+    // ports, and binding the default ports could break another test's cluster.
     let _default_port = TcpListener::bind("127.0.0.1:7404");
     let mut occupied_ports = Vec::new();
     for (number, expected_balance) in [(0, "1"), (1, "2"), (2, "3")] {
@@ -204,7 +205,7 @@ async fn a_development_cluster_restarts_on_its_data_when_its_ports_are_taken() {
         assert_eq!(balance[0]["free"], expected_balance);
         let addresses = endpoints(&dev);
         assert!(tokio::task::spawn_blocking(|| dev.interrupt()).await.unwrap());
-        // the second time, other processes hold the ports of the first cluster
+        // After the first run, occupy the cluster's ports, so that it must choose other ports when it restarts.
         if number == 0 {
             occupied_ports.extend(addresses.iter().filter_map(|address| TcpListener::bind(address).ok()));
         }
@@ -234,7 +235,8 @@ async fn a_development_cluster_with_pruned_history_stops_successfully() {
     assert!(tokio::task::spawn_blocking(|| dev.interrupt()).await.unwrap());
 }
 
-/// A prover may have written its checkpoint after the last batch.
+/// The final audit must pass even if the prover's checkpoint already covers the last batch, which leaves nothing to
+/// replay.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_final_verification_accepts_a_checkpoint_at_the_last_batch() {
     let dev = single_node_dev().await;

@@ -11,7 +11,8 @@ fn command_output(line: &str) -> String {
     stdout_text(&output)
 }
 
-/// The first word of each entry and heading, read as scripts read them: from the indented lines after `Commands:`.
+/// Returns the first word of each indented line after `Commands:` in a help text, which is how scripts parse the
+/// command list.
 fn listed_commands(help: &str) -> Vec<&str> {
     let block = help.split_once("\nCommands:\n").expect(help).1.lines().map_while(|line| line.strip_prefix("  "));
     block.filter_map(|line| line.split(' ').next()).filter(|word| !word.is_empty()).collect()

@@ -65,7 +65,8 @@ async fn the_hsm_guide_works_with_softhsm() {
     );
 }
 
-/// A funded wallet with the tokens `bank` and `spare` behind the module in `hsm_quirks.c`. `$BANK` and `$SPARE` name their keys.
+/// Sets up a funded wallet and two HSM tokens, `bank` and `spare`, behind a PKCS#11 module that imitates vendor quirks
+/// (`hsm_quirks.c`). The shell variables `$BANK` and `$SPARE` contain the URIs of their keys.
 async fn wallet_with_quirky_hsm() -> (TestCluster, WalletShell) {
     let (cluster, mut shell) = WalletShell::funded().await;
     let root = shell.directory.path().display().to_string();

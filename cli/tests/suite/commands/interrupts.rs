@@ -1,4 +1,4 @@
-//! Wallet commands that a signal interrupts.
+//! Tests of wallet commands that are interrupted by a signal.
 
 use std::os::unix::process::ExitStatusExt;
 use std::process::Stdio;
@@ -15,7 +15,8 @@ use super::support::{TestCluster, eventually, key, with_timeout};
 
 /// Relays connections until a client has sent `marker`. Returns that connection's sockets, which stay open but relay nothing more.
 pub(super) async fn relay_until(listener: &TcpListener, node: &str, marker: &[u8]) -> [TcpStream; 2] {
-    // A client on a busy machine may give up on a connection and open another.
+    // Relay several connections concurrently, because a client on a busy machine may abandon one connection and open
+    // another.
     let mut connections = FuturesUnordered::new();
     loop {
         tokio::select! {
@@ -25,7 +26,8 @@ pub(super) async fn relay_until(listener: &TcpListener, node: &str, marker: &[u8
     }
 }
 
-/// Returns `None` if the connection closes before the marker.
+/// Relays one connection to `node` until the client has sent the bytes `marker`, and returns both sockets. Returns
+/// `None` if the connection closes first.
 async fn relay_connection(mut client: TcpStream, node: &str, marker: &[u8]) -> Option<[TcpStream; 2]> {
     let mut node = TcpStream::connect(node).await.unwrap();
     let ((mut from_client, mut to_client), (mut from_node, mut to_node)) = (client.split(), node.split());
@@ -55,7 +57,8 @@ async fn an_interrupted_write_reports_whether_it_was_submitted() {
     let direct = async |command: &[&str]| run(&[&wallet[..], &[node.as_str()], command].concat()).await;
     eventually(|| async { direct(&["issue", "CASH", "9", "--reference", "I"]).await.status.success().then_some(()) })
         .await;
-    // a position of the bank, which only a transaction contains
+    // These bytes encode part of the bank's position. Only a submitted transaction contains them, so the relay uses
+    // them to detect the submission.
     let position = [b"CASH".as_slice(), key(1).party().as_bytes()].concat();
     for (command, signal, marker, outcome) in [
         ("issue", Signal::INT, b"HTTP/2".as_slice(), "failed"),

@@ -13,10 +13,10 @@ use rustix::process::{Pid, Signal, kill_process_group};
 
 /// The time to wait for a line of output, which is longer than any quickstart step takes.
 const LINE_TIMEOUT: Duration = Duration::from_secs(90);
-/// The marker that a terminal prints after each line.
+/// The text that the test shell echoes after each command line, to signal that the command has finished.
 const LINE_DONE_MARKER: &str = "done-with-a-line";
 
-/// The shell code blocks of a page, in order.
+/// Returns the lines of each `sh` code block in a Markdown document, in order.
 fn shell_blocks(page: &str) -> Vec<Vec<&str>> {
     let mut blocks = Vec::new();
     let mut lines = page.lines();
@@ -88,7 +88,7 @@ impl Terminal {
 
 impl Drop for Terminal {
     fn drop(&mut self) {
-        // a failed test leaves no processes behind
+        // Terminate the shell's whole process group, so that a failed test leaves no processes behind.
         kill_process_group(Pid::from_child(&self.shell), Signal::TERM).unwrap_or_default();
         drop(self.shell.wait());
     }
@@ -111,7 +111,8 @@ fn the_quickstart_commands_work_as_printed() {
     let output_text = first.read_until("try: seriatim verify ledger");
     let address =
         output_text.iter().find_map(|line| line.strip_prefix("node 1       gRPC ")?.split(' ').next()).unwrap();
-    // if the default ports are in use, the commands must not use the cluster that runs there
+    // If another cluster occupies a default port, set the endpoint explicitly, so that the commands reach this test's
+    // cluster.
     let is_default = address == "127.0.0.1:7401" && TcpListener::bind("127.0.0.1:7400").is_ok();
     let environment = if is_default { vec![] } else { vec![("SERIATIM_ENDPOINTS", address.to_owned())] };
 
@@ -149,7 +150,7 @@ fn the_quickstart_commands_work_as_printed() {
     let balances = second.run_line(&swap.join("\n"));
     assert!(balances.contains(r#""free":"2001.00 USD""#), "{balances}");
     second.run_line("kill $COPROC_PID; wait");
-    // the printed command verifies the whole ledger
+    // Run the command that `seriatim dev` suggests for verifying the whole ledger.
     let verify = output_text.last().unwrap().strip_prefix("try: ").unwrap();
     let verified = second.run_line(verify);
     assert!(verified.contains("attested"), "{verified}");
@@ -157,7 +158,8 @@ fn the_quickstart_commands_work_as_printed() {
     first.interrupt();
 }
 
-/// CI runs each block, unless the block is an excerpt from a deployment guide, which has its own test.
+/// Checks that every shell block in the README is either run by CI, or is an excerpt from a deployment guide that has
+/// its own test.
 #[test]
 fn every_block_of_the_readme_is_tested() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();

@@ -64,7 +64,7 @@ async fn wallet(cluster: &TestCluster, directory: &Path, command: &[&str]) -> Ou
     run(&[&["wallet", "--key", &key, "--address-book", &book, "--endpoint", endpoint.as_str()], command].concat()).await
 }
 
-/// A desk at which Alice has dollars and Bob has bonds, on a ledger that keeps little history.
+/// Sets the ledger's history retention to 10 seconds, and starts a desk at which Alice has dollars and Bob has bonds.
 async fn first_desk(cluster: &TestCluster, directory: &Path, protocol: Protocol) -> DeskProcess {
     eventually(|| async { (cluster.node(1).replica().state().protocol() == protocol).then_some(()) }).await;
     assert!(admin(cluster, &["keep-history", "10s"]).await.status.success());
@@ -186,7 +186,8 @@ async fn only_clients_without_a_local_record_warn_about_pruned_references() {
 async fn a_desk_with_an_empty_journal_recognises_pruned_iso_messages_by_their_references() {
     let (cluster, directory) = (TestCluster::start(1).await, tempfile::tempdir().unwrap());
     let first = first_desk(&cluster, directory.path(), Protocol::NEWEST).await;
-    // both sides of a trade, a free delivery, and a seller that waits
+    // Build an ISO 20022 file with both sides of a trade, a free-of-payment delivery, and a sell instruction that has
+    // no matching buy.
     let sample = include_str!("../../../../desk/trades/samples/sese.023.xml");
     let seller = &sample[sample.find("<Document").unwrap()..sample.find("</Document>").unwrap() + "</Document>".len()];
     let sold = |instruction: &str, trade: &str| seller.replace("BOB-1", instruction).replace("S-5001", trade);

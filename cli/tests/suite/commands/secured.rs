@@ -1,4 +1,4 @@
-//! Secured clusters as users start them: with `dev --tls`, and with certificates issued by hand.
+//! Tests TLS clusters that are started with `dev --tls`, or with manually issued certificates.
 
 use std::path::{Path, PathBuf};
 
@@ -20,7 +20,7 @@ fn path_str(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-/// The TLS flags for the certificate of this name in a directory.
+/// Returns the command-line TLS flags that select the certificate and key called `name` in `directory`.
 fn tls_flags(directory: &Path, name: &str) -> [String; 6] {
     let file = |name: String| path_str(&directory.join(name)).to_owned();
     let flag = str::to_owned;
@@ -167,7 +167,8 @@ async fn dev_with_tls_settles_through_the_sdk_and_lets_only_operators_administer
     assert!(String::from_utf8_lossy(&unknown.stderr).contains("319 Unauthenticated"), "{unknown:?}");
     for http in strings(&dev.announcement["http_endpoints"]).iter().chain(&strings(&dev.announcement["provers"])) {
         let ready = ["health", "ready", "--http", http, "--tls-ca", path_str(&ca)];
-        // The command waits only briefly for a response, which it prints. The first response must be positive.
+        // Retry while the health command times out without output. The first response that it prints must report
+        // readiness.
         let probed = eventually(|| async { Some(run(&ready).await).filter(|output| !output.stdout.is_empty()) }).await;
         assert!(probed.status.success(), "`dev` waits until {http} is ready: {probed:?}");
         assert!(
@@ -176,7 +177,7 @@ async fn dev_with_tls_settles_through_the_sdk_and_lets_only_operators_administer
         );
     }
     check_support_bundle(&dev.announcement, &certificates).await;
-    // a wallet command without a certificate, with an https endpoint
+    // Check that a wallet command works with an `https` endpoint and without a client certificate.
     let key = directory.path().join("carol.key");
     let created = run(&["wallet", "--key", path_str(&key), "keygen"]).await;
     assert!(created.status.success(), "{created:?}");
@@ -234,7 +235,7 @@ async fn a_node_accepts_its_own_certificate_and_refuses_another_nodes() {
     let operator: Vec<&str> = operator.iter().map(String::as_str).collect();
     let admin_output = run(&[&["admin", "members", "--endpoint", &endpoint][..], &operator].concat()).await;
     assert!(admin_output.status.success(), "{admin_output:?}");
-    // the same node, called by a host name that its certificate does not have
+    // Call the node through a proxy address that its certificate does not list. The client must refuse the connection.
     let proxy = TcpProxy::listen(([127, 0, 0, 2], 0).into(), endpoint.parse().unwrap()).await;
     let foreign = proxy.address().to_string();
     let refused = run(&[&["admin", "members", "--endpoint", &foreign][..], &operator].concat()).await;

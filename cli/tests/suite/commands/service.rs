@@ -1,4 +1,4 @@
-//! Kills the example service repeatedly while it works.
+//! Tests that the example trading service settles every trade exactly once, even if it is killed repeatedly.
 
 use std::path::Path;
 use std::process::{Child, Command};

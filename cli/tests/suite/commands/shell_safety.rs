@@ -7,7 +7,8 @@ use clap::error::{ContextKind, ErrorKind};
 use super::basics::{stderr_text, stdout_text};
 use super::wallet_keys::WalletShell;
 
-/// The arguments of each `seriatim` command in a line, as a shell passes them. No other program can run.
+/// Runs `line` in a shell, and returns the arguments of each `seriatim` invocation. `seriatim` is replaced by a stub,
+/// and `PATH` is cleared so that no other command is found.
 fn arguments_in(line: &str) -> Vec<Vec<String>> {
     let directory = tempfile::tempdir().unwrap();
     let script = format!(
@@ -34,7 +35,7 @@ fn every_example_in_every_help_text_is_a_valid_command() {
         pending.extend(command.get_subcommands().cloned());
         let help = command.get_after_help().map(ToString::to_string).unwrap_or_default().replace("\\\n", "");
         for line in help.lines().filter(|line| line.trim_start().starts_with("seriatim ")) {
-            // a redirection would write outside the test's directory
+            // Strip any output redirection, because it could write outside the test's directory.
             for arguments in arguments_in(line.split(" >").next().unwrap()) {
                 faults.extend(parse_error(&mut tree, &arguments));
                 count += 1;

@@ -47,7 +47,7 @@ fn two_development_clusters_start_concurrently() {
         exec 3< <("$0" dev --json --example --nodes 1) 4< <("$0" dev --json --example --nodes 1)
         head -n 1 <&3; head -n 1 <&4"#;
     let directory = tempfile::tempdir().unwrap();
-    // the end of the script kills all processes of its PID namespace
+    // Run the script in its own PID namespace, so that all its processes are killed when it exits.
     let mut command = Command::new("unshare");
     command.args([
         "--net",

@@ -14,7 +14,7 @@ use super::support::{CLUSTER, TestCluster};
 const PASSWORD: &str = "swordfish";
 const PEM: &str = "-----BEGIN PRIVATE KEY-----\nMC4CAQAwBQYDK2VwBCIEIA\n-----END PRIVATE KEY-----";
 
-/// The files in a bundle, by name.
+/// Unpacks a support bundle, and returns the content of each file by name.
 pub(crate) fn unpack_bundle(bundle: &Path) -> BTreeMap<String, String> {
     let mut archive = tar::Archive::new(GzDecoder::new(File::open(bundle).unwrap()));
     let files = archive.entries().unwrap().map(|entry| {
@@ -34,7 +34,7 @@ async fn a_support_bundle_is_complete_and_has_no_secrets() {
     let seed = fs::read_to_string(&config.key_file).unwrap().trim().to_owned();
     assert_eq!(seed.len(), 64);
 
-    // the key is in every kind of file that could contain one by accident
+    // Put secrets into every kind of file that could contain them by accident.
     let directory = tempfile::tempdir().unwrap();
     let file = |name: &str, content: String| {
         let path = directory.path().join(name);
@@ -83,7 +83,8 @@ async fn a_support_bundle_is_complete_and_has_no_secrets() {
         "{log}"
     );
 
-    // a container may have no tool to copy files, so the bundle can be written to standard output
+    // Check that the support bundle can be written to standard output, because a container may have no tool for copying
+    // files.
     let streamed = create_bundle("-");
     let received = directory.path().join("received.tar.gz");
     fs::write(&received, &streamed.stdout).unwrap();

@@ -15,7 +15,8 @@ pub(super) async fn verify(kind: &str, file: &str, trust: &[&str], extra_flags: 
     (output.status.success(), stdout_text(&output) + &stderr_text(&output))
 }
 
-/// Two parties with described assets, and the flags that trust all nodes and name the address book.
+/// Creates wallets in which Alice has dollars and Bob has bonds. Also returns the `seriatim verify` flags for the
+/// cluster name, the node keys and the address book.
 pub(super) async fn funded_wallets(cluster: &TestCluster) -> (Wallets, [String; 3]) {
     let wallets = Wallets::for_endpoint(cluster.address(1));
     for (name, symbol, decimals, amount) in [("alice", "USD", "2", "5000.00"), ("bob", "BOND", "0", "50")] {
@@ -35,7 +36,8 @@ async fn the_first_line_is_the_verdict_and_the_expectation_sets_the_exit_code() 
     cluster.wait_for_keys(3).await;
     let (wallets, trust) = funded_wallets(&cluster).await;
     let (trust, file) = (trust.each_ref().map(String::as_str), wallets.key_path("file"));
-    // a busy node may miss one round of signatures
+    // Fetch the proof again until enough nodes have signed it, because a busy node may miss a request for its
+    // signature.
     let proof = async |reference: &str, start: &str| {
         eventually(|| async {
             wallets.run_ok("bob", &["proof", reference, "--of", "alice", "-o", &file]).await;
@@ -136,7 +138,8 @@ async fn files_of_the_last_release_verify_and_get_their_verdicts() {
             printed.contains(" minor units of USD@party1") && printed.contains("\ntaken on trust:\n"),
             "{name}: {printed}"
         );
-        // Desks of that release did not prove names or decimals.
+        // With `--strict`, the desk receipts must fail, because the release that wrote these fixtures included no proof
+        // of names or decimals.
         let (succeeded, printed) =
             verify(kind, &fixture_path(name), &["--strict", "--cluster=dev", &nodes], extra_flags).await;
         assert_eq!(
@@ -219,7 +222,7 @@ async fn the_verifier_accepts_the_json_that_nodes_write() {
         file.verify(&mut FixedKeys::new(ledger.trusted()), &client::AddressBook::default()).map(|it| it.verdict()).ok()
     };
     assert_eq!(verdict(&receipt), Some(ProofVerdict::Failed));
-    // The first release's wording is still accepted.
+    // Check that the verifier still accepts the first release's wording of the rejection reason.
     receipt["record"]["reason"]["meaning"] = json!("A command found less than it needs in the payer's positions.");
     assert_eq!(verdict(&receipt), Some(ProofVerdict::Failed));
     receipt["record"]["reason"]["meaning"] = json!("It was paid all the same.");

@@ -15,8 +15,8 @@ use super::interrupts::relay_until;
 use super::support::{CLUSTER, TestCluster, with_timeout};
 use crate::fixtures::process::start_dev;
 
-/// Shell functions for the test scripts. `w NAME` runs the wallet with NAME.key. `sign FILE NAME...` signs offline,
-/// which is forced by naming a missing CA file.
+/// Shell functions for the test scripts. `w NAME` runs the wallet with `NAME.key`. `sign FILE NAME...` signs a request
+/// offline: it passes a missing CA file, so that the wallet cannot connect.
 const SHELL_FUNCTIONS: &str = r#"
 w() { name=$1; shift; seriatim wallet --key $name.key "$@"; }
 sign() { file=$1; shift; for officer; do w $officer request sign $file --yes --tls-ca missing || return; done; }
@@ -36,7 +36,7 @@ const TWO_OF_THREE_POLICY_SCRIPT: &str = "
     sign policy ann ben boss && w alice request submit policy !> 1 of the new keys
     sign policy cat && w alice request submit policy => spend: 2 of 3";
 
-/// A shell in an empty directory.
+/// A fixture that runs shell scripts with `seriatim wallet` commands in a temporary directory.
 pub(super) struct WalletShell {
     pub(super) directory: tempfile::TempDir,
     pub(super) variables: Vec<(&'static str, String)>,
@@ -136,7 +136,7 @@ async fn a_rotated_issuer_keeps_everything_and_only_its_new_key_signs() {
     let file = shell.party_file();
     assert_eq!((file.keys.len(), file.changes.len(), file.marker_secret.is_some()), (1, 2, true));
 
-    // a new ledger of the same name looks like a restore to before the rotations
+    // Simulate a restore to a point before the rotations by starting a new ledger with the same name.
     let restored = TestCluster::start(1).await;
     let other = format!("--endpoint {}", restored.address(1));
     shell.assert_script(&format!(
@@ -291,7 +291,8 @@ async fn a_recovery_needs_its_delay_and_can_be_vetoed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn interrupted_and_concurrent_rotations_lose_no_key() {
     let (cluster, shell) = WalletShell::funded().await;
-    // The rotation was only prepared. The next run is killed as soon as it has sent the new key.
+    // Prepare a rotation without submitting it. Then run the rotation, and kill the wallet as soon as it has sent the
+    // new key.
     shell.assert_script("w alice rotate --prepare first && cp alice.1.key copy");
     let new = read_key(&shell.directory.path().join("alice.1.key")).unwrap().party();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

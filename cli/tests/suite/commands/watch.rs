@@ -2,7 +2,8 @@
 
 use super::wallet_keys::WalletShell;
 
-/// `shows SESSION PATTERN` waits until the terminal has a matching line, and leaves its content in the file `screen`.
+/// The test's shell script. Its function `shows SESSION PATTERN` waits until the tmux session displays a matching line,
+/// and saves the terminal's content in the file `screen`.
 const SCRIPT: &str = r#"
 set -e
 unset SERIATIM_ENDPOINTS

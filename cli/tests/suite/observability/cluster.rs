@@ -28,7 +28,8 @@ impl DevCluster {
         Self { addresses: process.announcement.clone(), process, extra_processes: Vec::new() }
     }
 
-    /// Adds a process that takes backups, and a desk. The lists `backups` and `desks` have their addresses.
+    /// Starts a backup process and a desk. [`Self::addresses_of`] returns their addresses for `"backups"` and
+    /// `"desks"`.
     pub(crate) fn with_backups_and_desk(mut self) -> Self {
         for (list, arguments) in [("backups", &["backups", "run", "repository"][..]), ("desks", &["desk"])] {
             let (directory, address) = (TempDir::new().unwrap(), free_addresses(1)[0].to_string());

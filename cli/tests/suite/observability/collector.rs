@@ -46,7 +46,7 @@ fn attribute(attributes: &[KeyValue], key: &str) -> Option<String> {
     }
 }
 
-/// All spans received so far. Clones share them.
+/// An in-process OpenTelemetry collector that stores every span it receives. Clones share the stored spans.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SpanCollector {
     received: Arc<Mutex<Vec<ReceivedSpan>>>,
@@ -90,7 +90,7 @@ impl SpanCollector {
                 let (stream, _) = listener.accept().await.unwrap();
                 let mut secured = AcceptedStream::secured(stream, &identity, ApplicationProtocol::Grpc).unwrap();
                 let mut plain = TcpStream::connect(backend).await.unwrap();
-                // ends when either side closes its connection
+                // Forward traffic until either side closes its connection.
                 drop(tokio::spawn(async move { copy_bidirectional(&mut secured, &mut plain).await }));
             }
         }));
@@ -102,7 +102,7 @@ impl SpanCollector {
         !self.received.lock().is_empty()
     }
 
-    /// The spans of a trace that were received so far, by start time.
+    /// Returns the spans received so far for a trace id, sorted by start time.
     pub(crate) fn trace(&self, trace: &[u8]) -> Trace {
         let received = self.received.lock();
         let mut spans: Vec<ReceivedSpan> = received.iter().filter(|it| it.span.trace_id == trace).cloned().collect();
@@ -132,7 +132,7 @@ impl Trace {
         roots.map(|received| received.span.name.as_str()).collect()
     }
 
-    /// The trace as a tree: name, service, start time and duration of each span.
+    /// Renders the trace as a tree that shows each span's name, service, start time and duration.
     pub(crate) fn tree(&self) -> String {
         let mut children: BTreeMap<&[u8], Vec<&ReceivedSpan>> = BTreeMap::new();
         for received in &self.spans {

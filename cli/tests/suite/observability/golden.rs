@@ -5,10 +5,10 @@ use std::fmt::Write;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// One metric family.
+/// The metadata of a Prometheus metric family.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct MetricFamily {
-    /// The name of the family's samples; for a histogram, without the suffixes.
+    /// The metric's name, without the `_bucket`, `_sum` or `_count` suffix of a histogram.
     pub(crate) name: String,
     pub(crate) kind: String,
     unit: String,
@@ -57,7 +57,7 @@ impl Scrape {
     fn add_sample(&mut self, line: &str) {
         let (series, value) = line.rsplit_once(' ').unwrap();
         let (name, labels) = series.split_once('{').unwrap_or((series, "}"));
-        // no label value contains a comma or a quotation mark
+        // Splitting at commas is safe, because no label value contains a comma or a quotation mark.
         let labels = labels.trim_end_matches('}').split(',').filter(|label| !label.is_empty());
         let pair = |label: &str| {
             let (key, value) = label.split_once('=').unwrap();
@@ -79,7 +79,7 @@ impl Scrape {
     }
 }
 
-/// The metric families of all processes of one role, in the order in which they are served.
+/// Merges the metric families from the scrapes of one role's processes, preserving their order.
 pub(crate) fn families(scrapes: &[Scrape]) -> Vec<MetricFamily> {
     let mut families: Vec<MetricFamily> = Vec::new();
     for family in scrapes.iter().flat_map(|scrape| &scrape.families) {
@@ -139,7 +139,7 @@ pub(crate) fn committed_page() -> String {
     fs::read_to_string(page_path()).unwrap_or_default()
 }
 
-/// Replaces a page in the repository if `SERIATIM_WRITE_DOCS` is set.
+/// Overwrites a generated documentation file in the repository if `SERIATIM_WRITE_DOCS` is set.
 pub(crate) fn write_page(path: &str, page: &str) {
     if std::env::var_os("SERIATIM_WRITE_DOCS").is_some() {
         fs::write(repository_root().join(path), page).unwrap();

@@ -1,4 +1,4 @@
-//! The logs of all roles as a log collector reads them: one JSON object per line.
+//! Tests the logs of all process roles: the JSON format, messages about unresponsive members, and log level changes.
 
 use std::fs;
 
@@ -30,8 +30,8 @@ fn every_line_of_a_log_in_json_is_an_object_with_time_level_and_message() {
     }
 }
 
-/// Finds the process with its data below this directory that serves HTTP at this address. Another network namespace may have the
-/// same address.
+/// Finds a process by its HTTP address and data directory. The address alone is ambiguous, because a process in another
+/// network namespace may also use it.
 fn process_at(http: &str, directory: &str) -> Pid {
     let process = procfs::process::all_processes().unwrap().flatten().find(|process| {
         let arguments = process.cmdline().unwrap_or_default();

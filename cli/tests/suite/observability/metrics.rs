@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::cluster::{DevCluster, get};
 use super::golden::{Scrape, committed_page, families, render_metrics_page, write_page};
 
-/// How long the cluster may take until every metric has a value.
+/// How long to wait for every metric of the cluster to have a value.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 const STAGES: [&str; 6] = ["admission", "queueing", "validation", "ordering", "apply", "response"];
@@ -107,7 +107,8 @@ fn the_list_of_metrics_matches_a_running_cluster() {
     assert_conventions(&scrapes);
 }
 
-/// Names end with a base unit, and the count of a histogram matches its buckets.
+/// Asserts that metric names follow the Prometheus conventions, such as base units, and that each histogram's count
+/// matches its buckets.
 fn assert_conventions(scrapes: &ClusterScrapes) {
     for scrape in scrapes
         .nodes

@@ -1,4 +1,4 @@
-//! Lets a real Prometheus scrape a real cluster, and evaluates every query of the dashboards and every alert.
+//! Runs Prometheus against a real cluster, and evaluates every dashboard query and alert rule.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -34,7 +34,7 @@ impl Prometheus {
     fn start(cluster: &DevCluster) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let config = directory.path().join("prometheus.yml");
-        // YAML is a superset of JSON
+        // Write the configuration as JSON, which is also valid YAML.
         fs::write(&config, scrape_config(cluster).to_string()).unwrap();
         let mut command = Command::new("prometheus");
         command
@@ -77,7 +77,7 @@ impl Prometheus {
     }
 }
 
-/// The scrape configuration, with the same labels as the one in `deploy`.
+/// Builds a Prometheus scrape configuration with the same labels as the configuration in `deploy/`.
 fn scrape_config(cluster: &DevCluster) -> Value {
     let job = |component: &str, list: &str| {
         let labels = json!({"cluster": CLUSTER, "component": component});
@@ -99,13 +99,13 @@ fn listen_address(log: &str) -> Option<String> {
     Some(entries.find(|entry| entry["msg"] == "Listening on")?["address"].as_str().unwrap().to_owned())
 }
 
-/// Whether a query is allowed to return no result. Such queries show only rejections that occurred, and there may be
-/// none.
+/// Whether a query may return no result. Queries that end in `> 0` list only the rejections that occurred, and a test
+/// run may cause none.
 fn may_be_empty((_, query): &Query) -> bool {
     query.ends_with(" > 0")
 }
 
-/// All queries that must have a result: those of the panels, and the metrics that the alerts use.
+/// Returns the queries that must have a result: the dashboard queries, and the metric selectors of the alert rules.
 fn required_queries() -> Vec<Query> {
     let panels = dashboards().into_iter().flat_map(|(name, dashboard)| queries(&name, &dashboard));
     let alert_selectors = alert_queries(ALERTS).into_iter().flat_map(|(location, query)| {
@@ -161,12 +161,13 @@ fn a_prometheus_evaluates_every_query_on_a_running_cluster() {
     let all = required_queries();
     let mut pending: Vec<Query> = all.iter().filter(|query| !may_be_empty(query)).cloned().collect();
     wait_until_empty(|| {
-        // the desk's latency needs requests between two scrapes
+        // Send a request to the desk, because its latency queries have a result only if requests arrive between two
+        // scrapes.
         drop(get_with_status(&cluster.addresses_of("desks")[0], "/v1/parties"));
         pending = queries_without_result(&prometheus, &pending);
         pending.clone()
     });
-    // queries that may have no result must still be valid
+    // Evaluate all queries, including the ones that may be empty, to check that they are valid.
     let empty = queries_without_result(&prometheus, &all);
     println!("{} queries evaluated, {} of them with nothing to show at the end", all.len(), empty.len());
     wait_until_empty(|| {
@@ -175,7 +176,7 @@ fn a_prometheus_evaluates_every_query_on_a_running_cluster() {
     });
     assert_alerts_quiet(&prometheus);
 
-    // after the cluster has stopped, the alerts notice it
+    // Stop the cluster, and check that the alerts detect the outage.
     cluster.stop();
     wait_until_empty(|| {
         let rules = prometheus.rules();

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::golden::{documented_labels, repository_root};
 
-/// The labels that Prometheus adds to every series of a target, and those of the scrape configurations in `deploy`.
+/// The labels that every scraped series receives from Prometheus or from the scrape configurations in `deploy/`.
 const TARGET_LABELS: [&str; 4] = ["instance", "job", "cluster", "component"];
 /// The metrics that Prometheus itself adds.
 const BUILT_IN_METRICS: [&str; 1] = ["up"];
@@ -99,7 +99,7 @@ pub(crate) fn substitute_variables(query: &str, cluster: &str) -> String {
     query.replace("$__rate_interval", "1m").replace("$__range", "1h").replace("$cluster", cluster)
 }
 
-/// Collects the metrics that a query uses, with their labels.
+/// A PromQL visitor that collects the metric selectors of a query.
 struct Selectors(Vec<String>);
 
 impl ExprVisitor for Selectors {
@@ -116,7 +116,7 @@ impl ExprVisitor for Selectors {
     }
 }
 
-/// The metrics that a query uses, each as a query of its own.
+/// Returns the metric selectors of a PromQL query. Each selector is itself a valid query.
 pub(crate) fn selectors(query: &str) -> Vec<String> {
     let mut selectors = Selectors(Vec::new());
     walk_expr(&mut selectors, &parser::parse(query).unwrap()).unwrap();
@@ -146,7 +146,7 @@ pub(crate) fn queries(name: &str, dashboard: &Value) -> Vec<Query> {
     queries
 }
 
-/// The queries of the alert rules. Each must be on a single line.
+/// Reads the queries of the alert rules in a file. Each query must be on a single line.
 pub(crate) fn alert_queries(path: &str) -> Vec<Query> {
     let text = fs::read_to_string(repository_root().join(path)).unwrap();
     let value = |line: &str, key: &str| line.trim().strip_prefix(key).map(str::to_owned);

@@ -1,4 +1,4 @@
-//! Checks that one settlement gives one trace, from the client through all processes that take part.
+//! Checks that a settlement produces a single trace that covers the client and every process involved.
 
 use std::collections::BTreeSet;
 use std::net::TcpListener;
@@ -22,11 +22,11 @@ use super::cluster::{DevCluster, get, wait_until};
 use super::collector::{ReceivedSpan, SpanCollector, Trace};
 use super::golden::Scrape;
 
-/// How long spans may take to arrive. Provers attest once a second.
+/// How long to wait for spans. The attestation spans arrive last, because provers attest once a second.
 const TIMEOUT: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Every stage of a transaction's trace: the span, its parent, and the service that sends it.
+/// The spans expected for each transaction, as tuples of span name, parent span name and service name.
 const STAGES: [(&str, &str, &str); 16] = [
     ("submit", "settlement", "test-client"),
     ("submission", "submit", "seriatim-node"),
@@ -46,7 +46,7 @@ const STAGES: [(&str, &str, &str); 16] = [
     ("response", "submission", "seriatim-node"),
 ];
 
-/// The application's own setup of OpenTelemetry, with its own exporter.
+/// Installs a global OpenTelemetry tracer provider and enables the client's traces, as an application would.
 fn traced_application(endpoint: &str) -> SdkTracerProvider {
     let exporter = SpanExporter::builder().with_tonic().with_endpoint(endpoint).build().unwrap();
     let resource = Resource::builder().with_service_name("test-client").build();
@@ -57,7 +57,8 @@ fn traced_application(endpoint: &str) -> SdkTracerProvider {
     provider
 }
 
-/// The address of a node that is not the leader, so that it has to forward what it admits.
+/// Returns the gRPC address of a follower. A follower must forward submissions to the leader, which adds spans to the
+/// trace.
 fn follower(cluster: &DevCluster) -> String {
     let http = cluster.addresses_of("http_endpoints");
     let is_leader = |address: &String| metrics(address).sum("seriatim_raft_role", &[("role", "leader")]) > 0.5;
@@ -70,7 +71,7 @@ async fn wait_until_seen(client: &Client, account: &Account, outcome: &Outcome) 
     account.wallet().wait_until_batch(client, *batch).await.unwrap();
 }
 
-/// Alice swaps dollars for Bob's euros, which takes two transactions. Returns the trace id.
+/// Settles a swap of Alice's dollars for Bob's euros in two transactions, and returns the trace id.
 async fn settle(endpoint: &str) -> Vec<u8> {
     let client = connect([endpoint]);
     let open = |name: u8| Account::open(&client, Key::from_seed([name; 32]));
@@ -120,7 +121,7 @@ fn missing_spans(trace: &Trace) -> Vec<String> {
     stages.chain(orphans).collect()
 }
 
-/// The trace of one settlement through a follower; `None` if that node became the leader in the meantime.
+/// Settles through a follower and returns the trace, or `None` if the follower became the leader in the meantime.
 async fn traced_settlement(
     cluster: &DevCluster,
     collector: &SpanCollector,
@@ -146,7 +147,7 @@ async fn traced_settlement(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_settlement_is_one_trace_with_all_its_stages() {
-    // A process cannot turn traces off again.
+    // Run this test in a separate process, because tracing cannot be disabled once it is enabled.
     if !crate::own_process::is_alone_or_rerun() {
         return;
     }
@@ -175,7 +176,7 @@ async fn one_settlement_is_one_trace_with_all_its_stages() {
     tokio::task::block_in_place(|| cluster.stop());
 }
 
-/// The number of a process's spans that were sent, failed or dropped.
+/// Returns how many spans of a process had the given export result: `sent`, `failed` or `dropped`.
 fn span_count(address: &str, fate: &str) -> f64 {
     metrics(address).sum("seriatim_trace_spans_total", &[("fate", fate)])
 }
@@ -215,7 +216,7 @@ async fn spans_are_sent_to_a_secured_collector() {
     let identity = Identity::serving(issue(Role::Prover, "collector").files, Role::Prover).unwrap();
     let client_files = issue(Role::Client, "own").files.own.unwrap();
     let (collector, address) = SpanCollector::start_secured(identity).await;
-    // an address without a scheme is secured as well
+    // The exporter must also use TLS if the endpoint has no URL scheme.
     for scheme in ["https://", ""] {
         let endpoint = format!("{scheme}localhost:{}", address.port());
         let file = |path: &Path| path.to_str().unwrap().to_owned();
@@ -237,8 +238,8 @@ async fn spans_are_sent_to_a_secured_collector() {
     }
 }
 
-/// Checks that there is one root and no span without its parent, that bundles and submissions link to each other, and that
-/// batches are attested.
+/// Asserts that the trace has a single root and no orphaned spans, that bundle and submission spans link to each other,
+/// and that the batches are attested.
 fn assert_well_formed(trace: &Trace) {
     assert_eq!(trace.roots(), ["settlement"], "{}", trace.tree());
     let names: BTreeSet<&str> = trace.spans.iter().map(|received| received.span.name.as_str()).collect();

@@ -1,4 +1,4 @@
-//! Backups and restores that are interrupted, or have no disk space.
+//! Tests backups and restores that are interrupted or run out of disk space.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,14 +17,14 @@ use super::process::NodeProcess;
 /// The lowest backup rate, in bytes per second. At this rate, backing up a ledger from [`fill_ledger`] takes long
 /// enough for the test to interrupt it.
 const LOWEST_RATE: &str = "65536";
-/// A backup rate, in bytes per second, of four seconds per 1 MiB chunk. A stopping node still delivers up to three
-/// chunks, at the rate that the reader sets.
+/// The backup rate for the shutdown test, in bytes per second (four seconds per 1 MiB chunk). A stopping node still
+/// sends up to three chunks at this rate.
 const DRAINING_RATE: &str = "262144";
-/// The marker file that is in a data directory until its restore is complete.
+/// The name of the file that marks a data directory as incompletely restored.
 const UNFINISHED_MARKER: &str = "RESTORE.unfinished";
 const ADVICE_ON_BACKUPS: &str = "remove it and take the backup again";
 
-/// Fills a ledger with some megabytes. A backup at the lowest rate takes about a minute.
+/// Commits a few megabytes of outputs, so that a backup at the minimum rate takes about a minute.
 async fn fill_ledger(client: &Client) {
     for _ in 0..40 {
         let mut builder = client.begin().await.unwrap();
@@ -77,7 +77,7 @@ async fn start_backup(node: &NodeProcess, backup_dir: &Path, rate: &str) -> Chil
 }
 
 async fn take_backup(node: &NodeProcess, backup_dir: &Path) {
-    // the node may still be sending a backup that was interrupted just before
+    // Retry, because the node may still be busy sending a backup that was just interrupted.
     eventually(|| async {
         let output = run(&["admin", "backup", backup_dir.to_str().unwrap(), "--endpoint", &node.grpc]).await;
         let overloaded = stderr_text(&output).contains("is already sending a backup");
@@ -126,7 +126,7 @@ async fn an_interrupted_backup_is_reported_as_incomplete() {
         let again = ["admin", "backup", backup_dir.to_str().unwrap(), "--endpoint", &node.grpc];
         assert_eq!(run_failing(&again).await.0, "NotEmpty");
         fs::remove_dir_all(&backup_dir).unwrap();
-        // Following the error message's advice works.
+        // Take the backup again, as the error message advises, and check that it is valid.
         take_backup(&node, &backup_dir).await;
         let verified = run(&["verify", "backup", backup_dir.to_str().unwrap()]).await;
         assert!(verified.status.success(), "{}", stderr_text(&verified));
@@ -148,7 +148,7 @@ async fn a_node_stops_gracefully_while_it_sends_a_backup() {
     assert_eq!(run_failing(&["verify", "backup", backup_dir.to_str().unwrap()]).await.0, "Incomplete");
 }
 
-/// Starts a restore and kills it `after` this time. Returns its data directory if the restore was unfinished.
+/// Starts a restore, and kills it after `delay`. Returns the data directory if the restore was left unfinished.
 async fn killed_restore(backup_dir: &Path, data_dir: PathBuf, after: Duration) -> Option<PathBuf> {
     let restore_process = start(&restore_arguments(backup_dir, &data_dir));
     eventually(|| async { data_dir.exists().then_some(()) }).await;
@@ -174,7 +174,7 @@ async fn no_node_starts_from_a_killed_restore() {
     let mut unfinished = Vec::new();
     for attempt in 0.. {
         let data_dir = directory.path().join(format!("killed-{attempt}"));
-        // the delay grows up to 70 ms and then starts again at 0
+        // Cycle through delays of 0 to 70 ms, to kill the restore at different stages.
         let after = Duration::from_millis(attempt % 8 * 10);
         unfinished.extend(killed_restore(&backup_dir, data_dir, after).await);
         if attempt >= 16 && unfinished.len() >= 4 {
@@ -190,7 +190,7 @@ async fn no_node_starts_from_a_killed_restore() {
         }
         assert_eq!(run_failing(&restore_arguments(&backup_dir, data_dir)).await.0, "RestoreUnfinished");
     }
-    // Following the error message's advice works.
+    // Empty the directory and restore again, as the error message advises, and check that the node then starts.
     let data_dir = unfinished.pop().unwrap();
     fs::remove_dir_all(&data_dir).unwrap();
     let restored = run(&restore_arguments(&backup_dir, &data_dir)).await;

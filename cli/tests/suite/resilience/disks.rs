@@ -17,7 +17,7 @@ use crate::fixtures::process::ProcessExit;
 /// The exit code of `seriatim node` after a fatal error.
 const EXIT_FATAL: i32 = 70;
 
-/// Commits this many transactions, and returns them.
+/// Commits `count` transactions, and returns them.
 async fn commit_many(client: &Client, count: i128) -> Vec<SignedTransaction> {
     let mut committed = Vec::new();
     for quantity in 1..=count {
@@ -74,7 +74,8 @@ async fn a_node_with_a_full_disk_exits_with_advice_and_loses_nothing() {
     let mut acknowledged = commit_many(&node.client(), 20).await;
     let filler = disk.fill(512 * 1024);
     let client = Client::builder().endpoint(&node.grpc).deadline(Duration::from_secs(2)).connect().unwrap();
-    // Large transactions fill the disk quickly. On a busy machine, one may miss its deadline before the disk is full.
+    // Submit large transactions to fill the disk quickly. Tolerate some failures, because on a busy machine a
+    // transaction may time out before the disk is full.
     let mut failures = 0;
     for quantity in 1.. {
         if node.process.try_exit().is_some() || failures == 30 {
@@ -103,7 +104,7 @@ async fn a_node_with_a_full_disk_exits_with_advice_and_loses_nothing() {
     assert_eq!(exit.status.code(), Some(EXIT_FATAL), "{}", exit.errors);
     assert!(exit.errors.contains("no space left") && exit.errors.contains("restart the node"), "{}", exit.errors);
 
-    // if the full disk keeps the node from starting, it must name the reason
+    // If the node cannot restart on the full disk, its log must report the reason.
     let again = NodeProcess::spawn(&data, 1, "test", "127.0.0.1:0");
     if let Err(ProcessExit { status, errors }) = &again {
         assert!(status.code().is_some() && errors.to_lowercase().contains("no space left"), "{errors}");
@@ -118,7 +119,8 @@ async fn a_node_with_a_full_disk_exits_with_advice_and_loses_nothing() {
         assert!(status.sequenced.is_some(), "an acknowledged transaction is lost");
     }
     commit_sample_transaction(&client).await;
-    // A graceful stop would flush all the replayed outputs, which can exceed the node's stop timeout on a busy machine.
+    // Kill the node. A graceful stop would flush all the replayed outputs, which can exceed the stop timeout on a busy
+    // machine.
     drop(node);
 }
 
@@ -218,7 +220,8 @@ async fn a_flipped_byte_anywhere_on_disk_is_never_served_in_full() {
     assert_flips_are_never_served(|length| vec![1, length / 2, length.saturating_sub(20)]).await;
 }
 
-/// `offsets` returns the offsets to corrupt in a file of a given length.
+/// Corrupts one byte at a time in each of a node's files, and asserts that the node never serves corrupt data.
+/// `offsets` maps a file's length to the offsets to corrupt.
 async fn assert_flips_are_never_served(offsets: fn(u64) -> Vec<u64>) {
     let directory = tempfile::tempdir().unwrap();
     let original = directory.path().join("original");

@@ -1,4 +1,4 @@
-//! Readiness, streams and backups when a disk, the quorum or a consumer fails.
+//! Tests readiness probes, event streams and backups when a disk, the quorum or a consumer fails.
 
 use std::fs;
 use std::process::Command;
@@ -32,7 +32,7 @@ async fn a_full_disk_fails_the_readiness_of_every_role_that_writes() {
     let (site, disk) = (TestSite::new(), SmallDisk::mount());
     let ([_node], addresses) = site.cluster("");
     let (small, node) = (disk.path().display(), &addresses[0]);
-    // without a ledger, the node and the desk do not exit on a failed write of their own
+    // Start the node and the desk without a ledger, so that neither exits because of a failed write to the full disk.
     let unused_address = test_cluster::addresses::free_addresses(1)[0];
     let servers = [
         site.spawn(&format!("node --listen 127.0.0.1:0 --data-dir {small}/node")),
@@ -145,7 +145,8 @@ async fn a_node_serves_and_stops_although_nobody_reads_its_log() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn subscribers_leave_capacity_for_calls_and_probes() {
     let site = TestSite::new();
-    // 64 connections per server, 32 per address, and 24 of those for subscribers
+    // A limit of 256 open files allows 64 connections per server and 32 per client address, of which subscribers may
+    // use 24.
     let ([node], addresses) = site.cluster("ulimit -n 256");
     let accepted: Vec<_> =
         (0..40).map(|_| node.send("GET /v1/updates", "", "")).filter(|it| it.status() == 200).collect();

@@ -1,4 +1,4 @@
-//! Clusters whose members have host names, while lookups are slow, hang or return an outdated address.
+//! Tests clusters whose members use host names, when name lookups are slow, hang or return an outdated address.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -16,7 +16,7 @@ use super::site::{Server, TestSite};
 
 const PRELOAD: &str = "export LD_PRELOAD=./names.so";
 
-/// Three nodes named `node-ID.test`, which `names.c` resolves.
+/// A three-node cluster whose members have the host names `node-ID.test`. The mock resolver in `names.c` resolves them.
 pub(super) struct NamedCluster {
     pub(super) site: TestSite,
     pub(super) addresses: Vec<SocketAddr>,
@@ -41,7 +41,8 @@ impl NamedCluster {
         [1, 2, 3].map(spawn).map(Server::ready)
     }
 
-    /// Makes a node's host name resolve to a proxy for that node, in each of the given resolver views.
+    /// Starts a TCP proxy for a node, and points the node's host name at the proxy. The change affects only processes
+    /// whose `VIEW` environment variable is listed in `views`.
     pub(super) async fn behind_proxy(&self, id: usize, views: &[&str]) -> TcpProxy {
         for view in views {
             fs::write(self.site.path(&format!("node-{id}.test{view}")), "127.0.0.2").unwrap();
@@ -106,7 +107,7 @@ async fn a_member_is_reached_again_after_its_host_name_pointed_to_another_member
     old_address.disconnect();
     eventually(|| async { (old_address.accepted_count() > before + 6).then_some(()) }).await;
     fs::remove_file(cluster.site.path("node-3.test")).unwrap();
-    // node 2 can now lead only if it reaches node 3
+    // Kill node 1, so that node 2 can become the leader only if it reaches node 3.
     drop(first);
     let transfer = format!("admin --endpoint {} transfer-leader 2", cluster.addresses[1]);
     eventually(|| async { cluster.site.run(&transfer).status.success().then_some(()) }).await;

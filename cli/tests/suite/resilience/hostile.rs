@@ -1,8 +1,8 @@
-//! Hostile clients: an honest client must still be served, and the node's memory must stay within its limit.
+//! Tests that a node under attack from hostile clients still serves an honest client and stays within its memory limit.
 //!
-//! The test asserts counts and bytes only. It prints the honest client's latency under attack, relative to its latency before,
-//! but does not judge it, because other processes may load the machine. The attackers' threads have a lower priority than the
-//! node and the honest client, because real attackers use their own machines.
+//! The test asserts only counts and memory use. It prints the honest client's latency before and during the attack, but
+//! makes no assertion on it, because other processes may load the machine. The attackers' threads run at a low
+//! priority, because real attackers would use their own machines.
 
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,7 @@ use tonic::transport::Channel;
 use super::clients::{commit, issue, key, with_timeout};
 use super::process::NodeProcess;
 
-/// Transactions of the honest client in each measurement.
+/// The number of transactions that the honest client commits in each measurement.
 const HONEST_TRANSACTIONS: i128 = 300;
 /// The lowest thread priority of the operating system.
 const LOWEST_PRIORITY: i32 = 19;
@@ -92,7 +92,8 @@ fn request<'a>(members: impl IntoIterator<Item = &'a Bytes>) -> wire::SubmitRequ
     wire::SubmitRequest { submissions: members.into_iter().map(submission).collect(), timeout_ms: 0 }
 }
 
-/// Requests with valid transactions, and the same ones with an invalid signature.
+/// Builds two lists of requests: the first with valid transactions, and the second with copies whose signatures are
+/// corrupt.
 async fn requests(client: &Client) -> [Vec<wire::SubmitRequest>; 2] {
     let mut valid = Vec::new();
     for quantity in 1..=2_000 {
@@ -107,7 +108,7 @@ async fn requests(client: &Client) -> [Vec<wire::SubmitRequest>; 2] {
     [valid, invalid].map(|all| all.chunks(100).map(request).collect())
 }
 
-/// The attackers' tasks, which end when this is dropped.
+/// The tasks that simulate hostile clients, and their low-priority runtime. Dropping this value cancels the tasks.
 struct Attackers {
     threads: Option<Runtime>,
     tasks: JoinSet<()>,
@@ -152,7 +153,7 @@ fn attack(node: &NodeProcess, invalid: &[wire::SubmitRequest]) -> Attackers {
         attackers.spawn(flood(grpc(), large.clone(), reads_responses));
     }
     attackers.spawn(send_oversized(grpc()));
-    // half of a body whose full size would be allowed
+    // Announce a request body that is within the size limit, and send only half of it.
     let head = b"POST /v1/submissions HTTP/1.1\r\nHost: a\r\nContent-Length: 8000000\r\n\r\n";
     for _ in 0..150 {
         attackers.spawn(hold_half_open(http(), [&head[..], &[b' '; 4_000_000]].concat()));
@@ -163,7 +164,7 @@ fn attack(node: &NodeProcess, invalid: &[wire::SubmitRequest]) -> Attackers {
     attackers
 }
 
-/// The honest client's measurements.
+/// The honest client's median latency and the node's peak memory use during one phase of the test.
 #[derive(Debug)]
 struct ClientMeasurements {
     latency: Duration,
@@ -180,7 +181,7 @@ async fn measure(node: &NodeProcess, client: &Client) -> ClientMeasurements {
         }
     };
     let latency = tokio::select! {
-        // a transaction that hangs fails the test
+        // This branch cannot wait for ever, because a transaction that hangs fails the test.
         latency = median_latency(client) => latency,
         () = watching => unreachable!("it never ends"),
     };
@@ -245,7 +246,8 @@ async fn connections_without_a_complete_request_are_closed() {
         let mut response = Vec::new();
         drop(stream.read_to_end(&mut response).await);
     });
-    // load balancers keep connections that were used, and send the next request much later
+    // A connection that has completed a request must stay open, because load balancers reuse connections after long
+    // idle periods.
     let mut persistent = TcpStream::connect(&node.http).await.unwrap();
     assert_eq!(status_line(&mut persistent).await, "HTTP/1.1 200 OK");
     with_timeout(futures::future::join_all(closures)).await;

@@ -1,4 +1,5 @@
-//! A trading process that is killed repeatedly. Its successor must find the outcome of every transaction that was pending.
+//! Tests that a trading process that is killed repeatedly recovers the outcome of every pending transaction after each
+//! restart.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -24,12 +25,12 @@ use crate::fixtures::process::TestProcess;
 /// The environment variable that makes a test process act as the trader, and passes the node's address and the
 /// strategy. The trader stores its files in its working directory.
 const TRADER_VARIABLE: &str = "SERIATIM_TEST_TRADER";
-/// The contention strategy of each run.
+/// The seller's strategies for handling UTXO contention. Each run of the trading process uses the next strategy.
 const STRATEGIES: [&str; 7] =
     ["serial", "batching:5", "per-position:1", "bookkeeping:5", "shards:8:2", "p99:8:2", "split"];
 /// The number of settlements in flight at once.
 const CONCURRENCY: usize = 6;
-/// The number of settlements after which a process may be killed.
+/// The minimum number of settlements that each trading process completes before it is killed.
 const SETTLED_MIN: usize = 20;
 const INITIAL_HOLDING: i128 = 1_000_000;
 
@@ -137,7 +138,7 @@ async fn a_killed_trader_recovers_the_outcome_of_every_pending_settlement() {
             ready((lines(&file(ACKNOWLEDGED_FILE)).len() >= before + SETTLED_MIN).then_some(()))
         })
         .await;
-        // kills each process at a different point of its work
+        // Vary the delay, so that each trading process is killed at a different point in its work.
         sleep(Duration::from_millis(3 * run)).await;
     }
 

@@ -1,4 +1,4 @@
-//! A desk that is killed in the middle of a stream of payments, again and again.
+//! Tests that payments settle exactly once when the desk is killed repeatedly while it processes them.
 
 use std::collections::BTreeMap;
 
@@ -47,14 +47,16 @@ async fn each_reference_is_settled_exactly_once_however_often_the_desk_is_killed
     assert_settled_once(3_000, &[300, 1_500]).await;
 }
 
-/// Several times as many payments as a desk has in flight, so that each kill finds some in every stage.
+/// Sends several times more payments than a desk can have in flight, so that each kill interrupts payments at every
+/// stage.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn each_reference_is_settled_exactly_once_however_often_the_desk_is_killed_in_full() {
     assert_settled_once(30_000, &[3_000, 11_000, 19_000]).await;
 }
 
-/// `killed_at` has the numbers of responses after which the desk is killed.
+/// Asserts that every payment settles exactly once although the desk is killed. Each element of `responses_before_kill`
+/// is the number of responses to wait for before one kill.
 async fn assert_settled_once(payments: usize, killed_at: &[usize]) {
     let directory = tempfile::tempdir().unwrap();
     let (node, data) = (NodeProcess::start(&directory.path().join("node"), 1).unwrap(), directory.path().join("desk"));

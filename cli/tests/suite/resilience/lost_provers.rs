@@ -1,4 +1,5 @@
-//! Provers that have lost their disks or fallen behind on a pruned ledger, and what `seriatim doctor` says about them.
+//! Tests the recovery of provers that have lost their disks or fallen behind on a pruned ledger, and how
+//! `seriatim doctor` reports them.
 
 use std::fs;
 use std::time::Duration;
@@ -23,7 +24,7 @@ impl PruningLedger {
     fn start() -> Self {
         let site = TestSite::new();
         let ([_node], endpoints) = site.cluster("");
-        // a transaction is pruned only after it has expired
+        // Use a short validity period, because a transaction is pruned only after it has expired.
         let client =
             long_deadline_client(&Access::plain(endpoints.clone())).validity(Duration::from_secs(8)).connect().unwrap();
         Self { _node, site, endpoint: endpoints[0].clone(), client }
@@ -51,7 +52,7 @@ impl PruningLedger {
     async fn commit_until(&self, condition: impl Fn(&Coverage) -> bool) {
         eventually(|| async {
             drop(self.client.submit(&issue(&self.client, &key(1), key(2).party(), 1).await).await);
-            // pruning follows log time, so more batches would not speed it up
+            // Pause between commits. Pruning depends on log time, so committing more batches would not speed it up.
             tokio::time::sleep(Duration::from_millis(200)).await;
             self.client.coverage(Consistency::Linearizable).await.ok().filter(&condition)
         })
@@ -68,7 +69,7 @@ impl PruningLedger {
         self.commit_until(|coverage| coverage.earliest_evidence_batch > next).await;
     }
 
-    /// Waits until this key has proved a new batch, and every batch before it is proved.
+    /// Commits transactions until `prover` has proved a new batch and all earlier batches are proved.
     async fn wait_until_attesting(&self, prover: Party) {
         let next = self.next_batch().await;
         self.commit_until(|it| {
@@ -121,7 +122,7 @@ async fn a_prover_without_peers_resumes_once_the_archive_is_readable() {
     let key = ledger.register("only");
     ledger.run_ok("key backup.key");
     ledger.run_ok("admin prune-unarchived deny");
-    // the repository does not exist yet
+    // Start the prover before its archive repository exists.
     let prover = ledger.spawn_prover("only", "--archive archive --archive-key-file backup.key");
     ledger.wait_until_attesting(key).await;
     let run = "backups run archive --key-file backup.key --keep-log forever --log-every 1s";

@@ -1,4 +1,4 @@
-//! Processes that have lost a key or a database.
+//! Tests the startup of processes that have lost a key file or a database.
 
 use std::fs;
 
@@ -68,14 +68,14 @@ async fn a_desk_refuses_to_start_without_state_that_it_cannot_rebuild() {
         assert_loss_needs_override(&site, &command, &format!("data/desk/{file}"), name).await;
     }
 
-    // the documented rebuilds need no override
+    // The desk must start without `--accept-lost` if it can rebuild the missing files, as the manual describes.
     fs::rename(path("keys/bob.key"), path("keys/robert.key")).unwrap();
     for file in ["journal.sqlite", "movements.sqlite", "admin.token"] {
         fs::remove_file(path(file)).unwrap();
     }
     site.spawn(&command).ready().stop().await;
 
-    // a directory of an earlier version has no inventory
+    // Remove the inventory file, to simulate a data directory from an earlier release.
     fs::remove_file(path(INVENTORY_FILE)).unwrap();
     site.spawn(&command).ready().stop().await;
     fs::remove_file(path(INVENTORY_FILE)).unwrap();

@@ -1,4 +1,4 @@
-//! A node process that forms a cluster of its own.
+//! A fixture that runs a single-node cluster as a child process.
 
 use std::path::Path;
 use std::process::Command;
@@ -23,7 +23,8 @@ impl NodeProcess {
         Self::start_for_ledger(directory, id, "test", "127.0.0.1:0")
     }
 
-    /// Like [`Self::start`], but with the given ledger name and listen address.
+    /// Starts a single-node cluster with the given ledger name and listen address, and waits until the node is ready or
+    /// exits.
     pub(crate) fn start_for_ledger(directory: &Path, id: u64, ledger: &str, listen: &str) -> Result<Self, ProcessExit> {
         let node = Self::spawn(directory, id, ledger, listen)?;
         Ok(Self { process: node.process.ready_blocking()?, ..node })
@@ -31,7 +32,7 @@ impl NodeProcess {
 
     /// Spawns a node without waiting for it to become ready.
     pub(crate) fn spawn(directory: &Path, id: u64, ledger: &str, listen: &str) -> Result<Self, ProcessExit> {
-        // the log is elsewhere, because the data's disk may be full
+        // Write the log outside the data directory, because tests may fill that directory's disk.
         let log = NamedTempFile::new().unwrap();
         let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
         command
@@ -47,7 +48,7 @@ impl NodeProcess {
         connect([&self.grpc])
     }
 
-    /// The current resident memory in bytes (VmRSS of proc(5), in units of 1,024 bytes).
+    /// Returns the node's resident memory in bytes. The source is `VmRSS` in proc(5), which is reported in KiB.
     pub(crate) fn resident_bytes(&self) -> u64 {
         self.process.procfs().status().unwrap().vmrss.unwrap() * 1_024
     }

@@ -1,4 +1,4 @@
-//! Clients behind a TCP load balancer, and event streams behind nginx.
+//! Tests clients behind a TCP load balancer, and event streams behind nginx.
 
 use std::fs;
 use std::net::TcpStream;
@@ -24,7 +24,8 @@ fn client_of(balancer: &TcpProxy) -> Client {
     builder.deadline(HANG_TIMEOUT).ping_interval(Duration::from_secs(3_600)).connect().unwrap()
 }
 
-/// A call, a pipeline and a stream, each on its own connection, must all recover from the fault.
+/// Injects a fault, and asserts that a unary call, a submission pipeline and an update stream all recover. Each uses a
+/// separate connection.
 async fn assert_clients_recover(balancer: &TcpProxy, inject_fault: impl FnOnce()) {
     let [calling, piping, watching] = [(); 3].map(|()| client_of(balancer));
     let submitter = Submitter::start(&piping, SubmitterOptions::default());
@@ -78,7 +79,7 @@ async fn a_client_keeps_its_connection_while_no_node_is_ready() {
     commit_sample_transaction(&client).await;
     drop(other);
     node.wait_until_not_ready("no_leader").await;
-    // Wait until the client has opened and closed two trial connections.
+    // Wait until the client has opened and closed two extra connections in search of a ready node.
     eventually(|| async {
         client.head(Consistency::Local).await.unwrap();
         (balancer.accepted_count() >= 3 && balancer.open_connections() == [0]).then_some(())
@@ -110,7 +111,8 @@ async fn event_streams_pass_through_nginx_with_default_settings() {
         let request = if server == 1 { request.bearer(&site.token()) } else { request };
         streams.push((path, request.header("accept", "text/event-stream").send_blocking().unwrap()));
     }
-    // An idle stream sends keep-alive comments, which prevent the proxy's read timeout. They are too short to fill a buffer.
+    // Check that nginx does not buffer the streams. An idle stream sends only keep-alive comments, which prevent the
+    // proxy's read timeout but are too short to fill a buffer.
     for (path, response) in streams {
         assert_eq!(response.status(), 200, "{path}");
         assert!(body_lines(response).any(|line| line.starts_with(':') || line.starts_with("data:")), "{path}");

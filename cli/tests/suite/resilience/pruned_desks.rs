@@ -1,4 +1,4 @@
-//! The desks of two firms on a node that keeps ten seconds of history.
+//! Tests desks against a node that prunes its history after ten seconds.
 
 use std::path::Path;
 use std::process::Command;
@@ -69,7 +69,7 @@ async fn desk_proposals_proofs_and_backups_survive_history_pruning() {
 
     let receipt = call(&bob, "settlements/early/receipt", None).await;
     assert!(receipt["canonical"].is_string(), "{receipt}");
-    // The node no longer knows which parties these terms name.
+    // Withdraw a pruned proposal, whose parties the node can no longer look up.
     post(&alice, "settlements", json!({ "action": "withdraw", "reference": "withdrawn", "party": "alice" })).await;
     assert_eq!(call(&bob, "settlements/withdrawn?party=alice", None).await["status"], "withdrawn");
 
@@ -87,7 +87,8 @@ async fn desk_proposals_proofs_and_backups_survive_history_pruning() {
     let late = post(&bob, "settlements", swap("accept", "late", ["bob", "alice"])).await;
     assert_eq!(late["status"], "settled");
 
-    // A new journal contains none of the proposals, but the ledger retains their final states.
+    // Prune the proposals and delete the desk's journal. The desk must then get their final states from the ledger,
+    // which retains them.
     prune(&node.client(), &late).await;
     drop(bob);
     for file in ["journal.sqlite", "journal.sqlite-wal", "journal.sqlite-shm"] {
@@ -125,7 +126,8 @@ async fn after_a_restore_and_pruning_a_desk_resumes_only_if_its_last_event_survi
     prune(&node.client(), &json!({ "batch": undone["batch"].as_u64().unwrap() + 5 })).await;
     let mut start = Command::new(env!("CARGO_BIN_EXE_seriatim"));
     start.args(["desk", "--http-listen", "127.0.0.1:0", "--endpoints", &node.grpc, "--data-dir"]).arg(&late);
-    // The ledger would have retained the reference, so `--same-ledger` cannot override the refusal.
+    // The desk must refuse to start even with `--same-ledger`. The reference of its last event is missing, and an
+    // unrestored ledger would have retained it.
     start.arg("--same-ledger");
     let refused = String::from_utf8(start.output().unwrap().stderr).unwrap();
     assert!(refused.contains("does not contain batch"), "{refused}");

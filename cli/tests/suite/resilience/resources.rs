@@ -1,4 +1,4 @@
-//! The settings that limit the memory, threads and disk rate of a process.
+//! Tests the settings that limit a process's memory, threads and disk write rate.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! The wallet rotates the keys of a running desk.
+//! Tests desks whose party keys are rotated with `seriatim wallet` while the desk is running.
 
 use std::fs;
 use std::path::Path;
@@ -26,7 +26,7 @@ fn command(program: &str, directory: &Path) -> Command {
     command
 }
 
-/// Returns the error output of a command that fails.
+/// Runs a program in `directory`. If it fails, returns its standard error output as the error.
 fn run(program: &str, directory: &Path, arguments: &str) -> Result<(), String> {
     let output = command(program, directory).args(arguments.split(' ')).output().unwrap();
     if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).into_owned()) }

@@ -1,4 +1,4 @@
-//! Processes of any role, started from command lines in one temporary directory.
+//! A fixture that starts `seriatim` processes of any role in a shared temporary directory.
 
 use std::fs;
 use std::path::PathBuf;
@@ -29,7 +29,7 @@ impl TestSite {
         self.0.path().join(name)
     }
 
-    /// `setup` is a shell command that runs first in the same process.
+    /// Builds a command that runs the shell script `setup` and then executes `seriatim` in the same process.
     pub(super) fn command(&self, setup: &str, arguments: &str) -> Command {
         let mut command = Command::new("sh");
         command.args(["-ec", &format!("{setup}\nexec \"$0\" {arguments}"), env!("CARGO_BIN_EXE_seriatim")]);
@@ -52,7 +52,8 @@ impl TestSite {
         Server { process: TestProcess::spawn(&mut command, &log, Some(http)) }
     }
 
-    /// Starts a cluster, and returns its ready nodes and their gRPC addresses. `setup` gets each node's id as `$id`.
+    /// Starts a cluster, and returns its ready nodes and their gRPC addresses. The shell script `setup` runs before
+    /// each node, with the node id in `$id`.
     pub(super) fn cluster<const N: usize>(&self, setup: &str) -> ([Server; N], Vec<String>) {
         let addresses: Vec<String> = free_addresses(N).iter().map(ToString::to_string).collect();
         let members =
@@ -64,7 +65,7 @@ impl TestSite {
         (nodes.map(Server::ready), addresses)
     }
 
-    /// The administrator's token of a desk in the default directory.
+    /// Reads the administrator token of the desk that uses the default data directory.
     pub(super) fn token(&self) -> String {
         fs::read_to_string(self.path("data/desk/admin.token")).unwrap().trim().to_owned()
     }
@@ -75,7 +76,7 @@ impl Server {
         Self { process: self.process.ready_blocking().unwrap() }
     }
 
-    /// The body of a response with status 200.
+    /// Sends a GET request, and returns the response's body if the status is 200.
     pub(super) fn get(&self, path: &str) -> Option<String> {
         http_get(self.process.http(), path).map(|body| String::from_utf8(body).unwrap())
     }
@@ -92,8 +93,8 @@ impl Server {
         })
     }
 
-    /// Waits until a condition appears in the probes, the metrics and the log, and checks that the liveness probe still
-    /// passes.
+    /// Waits until a health condition fails the readiness probe and appears in the metrics and the log. Asserts that
+    /// the liveness and startup probes still pass.
     pub(super) async fn wait_until_not_ready(&self, condition: &str) {
         let sample = format!("seriatim_health_condition{{condition=\"{condition}\",effect=\"not_ready\"}} 1");
         eventually(|| async {

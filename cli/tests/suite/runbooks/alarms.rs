@@ -1,4 +1,4 @@
-//! Shared steps of the tests of the proof alarms runbook.
+//! Steps shared by the tests for the proof alarms runbook.
 
 use std::process::Output;
 
@@ -12,7 +12,7 @@ use super::clients::{eventually, with_timeout};
 use super::runner::{LEDGER, RunbookRunner, http_get, stderr_text};
 use crate::fixtures::process::TestProcess;
 
-/// The letter of the host on which the prover runs.
+/// The runbook host on which the prover runs. Hosts are identified by letters.
 pub(crate) const PROVER_HOST: char = 'f';
 
 pub(crate) fn new_runner(page: &'static str) -> RunbookRunner {
@@ -27,7 +27,7 @@ pub(crate) fn split_arguments(line: &str) -> Vec<String> {
     line.split_whitespace().map(str::to_owned).collect()
 }
 
-/// Runs a command in the runner's directory, with node a as the default endpoint.
+/// Runs a command in the runner's directory, with the node on host `a` as the default endpoint.
 async fn run(runner: &RunbookRunner, line: &str) -> Output {
     let mut command = runner.command(split_arguments(line));
     command.current_dir(runner.path("")).env("SERIATIM_ENDPOINTS", runner.grpc('a'));
@@ -55,7 +55,7 @@ pub(crate) async fn fingerprint(runner: &RunbookRunner, node: char) -> String {
     status["fingerprint"].as_str().unwrap().to_owned()
 }
 
-/// Spawns a prover that follows one node, with the data directory that the runbook uses on this machine.
+/// Spawns a prover that follows one node. The prover uses the runbook's data directory on the host `machine`.
 pub(crate) fn spawn_prover(
     runner: &RunbookRunner,
     machine: char,
@@ -78,7 +78,7 @@ pub(crate) async fn wait_for_prover(client: &Client, key: &str) {
     .await;
 }
 
-/// Waits until the process on a machine reports exactly these proof conditions.
+/// Waits until a host reports exactly the expected health conditions among `proof_refuted` and `proof_inconclusive`.
 pub(crate) async fn wait_for_conditions(runner: &RunbookRunner, machine: char, expected: &[&str]) {
     eventually(|| async {
         let report = String::from_utf8(http_get(&runner.hosts[&machine].http, "/health/conditions")?).unwrap();
@@ -88,7 +88,8 @@ pub(crate) async fn wait_for_conditions(runner: &RunbookRunner, machine: char, e
     .await;
 }
 
-/// Follows the runbook's first section, and returns the audit's error.
+/// Runs the diagnosis commands of the proof alarms runbook for a batch, and returns the error output of the failed
+/// audit.
 pub(crate) async fn diagnose(runner: &mut RunbookRunner, batch: u64) -> String {
     runner.replacements.push(("BATCH", batch.to_string()));
     let status = runner.run_on('d', "seriatim admin status --endpoint a:7400").await;

@@ -40,7 +40,7 @@ async fn the_first_payment_is_provable_after_pruning_and_the_loss_of_every_disk(
     runner.exec_ok('a', "trust init --trust trust.toml").await;
     let first = runner.commit_expiring_transaction('a').await;
 
-    // nothing is pruned before the backup process has copied it
+    // The node must not prune a batch before the backup process has archived it.
     let held_status = runner.commit_until('a', |status| status["earliest_batch"].as_u64() > Some(first)).await;
     assert!(!has_pruned(&held_status, 1) && has_warning(&held_status, "pruning_held_back"), "{held_status}");
     let backups = runner.start('v', BACKUPS_RUN_COMMAND).await;
@@ -108,7 +108,8 @@ async fn restore_and_audit(runner: &mut RunbookRunner, restored_batch: u64, last
         .await;
     assert!(stderr_text(&undone).contains("DISCARDED"), "{}", stderr_text(&undone));
 
-    // A backup process of another cluster does not change the repository, and a failure to copy an archive is an error.
+    // Check that the restored cluster's backup process cannot change the old repository, and that `--continue-from`
+    // fails if it cannot copy the archive.
     assert!(
         !runner
             .try_exec('d', "backups run backups/venue --key-file backup.key --once --keep-log 1s")
@@ -149,7 +150,7 @@ async fn batches_that_survive_only_in_a_snapshot_are_archived_and_outlast_it() {
     let (_node, _prover) = (runner.start_pruning_ledger().await, runner.spawn_empty_prover('a', ""));
     let first = runner.commit_expiring_transaction('a').await;
     runner.wait_for_batch('a', "/proofs/attested_batch", first).await;
-    // This repository is not an archive, so its log begins after the first snapshot.
+    // Back up to an ordinary repository. Unlike an archive, it stores the log only from its first snapshot onwards.
     let run = ["backups", "run", &runner.file("old"), "--keep", "1day", "--endpoint", runner.grpc('a')];
     let backups = runner.start_process("backups", run.map(str::to_owned).into()).await;
     runner.commit_until('a', |status| has_pruned(status, first)).await;
@@ -163,7 +164,8 @@ async fn batches_that_survive_only_in_a_snapshot_are_archived_and_outlast_it() {
     runner.exec_ok('a', "backups run moved --once --continue-from old").await;
     runner.exec_ok('a', "verify ledger --trust trust.toml --archive moved").await;
 
-    // Snapshots expire in the same run, and later runs do not repeat the option.
+    // Convert the repository to an archive in a run that also expires snapshots. Later runs omit `--keep-log forever`,
+    // which must remain in effect.
     runner.exec_ok('a', "backups run old --once --keep 1s --keep-log forever").await;
     let has_expired = || async {
         runner.exec_ok('a', "backups run old --once --keep 1s").await;
@@ -185,7 +187,8 @@ async fn a_shorter_retention_frees_space_on_a_completely_full_disk() {
     runner.commit_expiring_transaction('a').await;
     runner.exec_ok('a', &run).await;
     disk.fill(0);
-    // a snapshot expires once its successor is older than the retention period
+    // Wait until the oldest snapshot can expire, which requires the next snapshot to be older than the retention
+    // period.
     tokio::time::sleep(Duration::from_secs(2)).await;
     let newest = runner.commit_expiring_transaction('a').await;
 
@@ -201,7 +204,7 @@ async fn a_continued_archive_keeps_attestations_that_are_newer_than_their_batche
     let runner = new_runner().await;
     let _node = runner.start_pruning_ledger().await;
     runner.commit_expiring_transaction('a').await;
-    // with this retention, the log starts after the first snapshot, as in release 0.4.0
+    // Set a retention period, so that the repository's log starts after the first snapshot, as in release 0.4.0.
     let old = "backups run old --once --keep 1h";
     let unattested = runner.exec_json('a', old).await["batch"].as_u64().unwrap();
     let _prover = runner.spawn_empty_prover('a', "");

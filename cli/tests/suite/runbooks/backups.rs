@@ -17,7 +17,7 @@ use crate::fixtures::process::TestProcess;
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/backup-and-restore.md");
 const SECTIONS: &[&str] = &["Take a backup", "Restore"];
-/// Number of outputs of each transaction that fills the ledger.
+/// The number of outputs in each of the large issue transactions that fill the ledger.
 const OUTPUTS_PER_ISSUE: usize = 400;
 
 /// Runs a command that must fail, and returns the fault name from its JSON output.
@@ -36,7 +36,7 @@ async fn large_issue(client: &Client, outputs: usize) -> SignedTransaction {
     transaction.prepare().unwrap().sign(&key(1)).unwrap().finish().unwrap()
 }
 
-/// Two parties settle a swap of 100 CASH for 5 BOND.
+/// Settles a swap of 100 CASH for 5 BOND between two parties.
 async fn settle(client: &Client, nonce: u64) {
     let (alice, bob) = (Account::open(client, key(11)).await.unwrap(), Account::open(client, key(12)).await.unwrap());
     let (cash, bond) = (alice.asset("CASH".parse().unwrap()), bob.asset("BOND".parse().unwrap()));
@@ -148,7 +148,7 @@ async fn restore(runner: &mut RunbookRunner, head: &Head) -> Vec<TestProcess> {
 async fn the_runbook_commands_restore_a_ledger() {
     let mut runner = RunbookRunner::new(PAGE);
     let mut old: Vec<TestProcess> = runner.start_cluster(&[]).await.into();
-    // The runbook never takes a backup from node a, so node a must be the leader here.
+    // Relabel the hosts so that the leader is on host `a`, because the runbook takes its backups from the other hosts.
     let leader = "abc".find(runner.wait_for_leader("abc").await).unwrap();
     let mut letters = ['a', 'b', 'c'];
     letters.swap(0, leader);
@@ -254,7 +254,7 @@ async fn the_runbook_commands_restore_a_ledger() {
     let verified = run(&["verify", "backup", location.to_str().unwrap(), "--cluster", LEDGER]).await;
     assert!(verified.status.success(), "{}", stderr_text(&verified));
 
-    // the ledger survives the loss of the node to which it was restored
+    // Kill the node to which the backup was restored. The remaining nodes must still commit.
     drop(new.remove(0));
     let rest = runner.client("ef");
     let _committed = commit_with_retries(&rest, issue(&rest, &key(1), key(3).party(), 1).await).await;

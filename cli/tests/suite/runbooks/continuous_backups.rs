@@ -24,7 +24,7 @@ async fn three_nodes(runner: &RunbookRunner) -> Vec<TestProcess> {
     nodes
 }
 
-/// Commits some transactions, all at a later log time than the last. Returns the head after them.
+/// Commits five transactions at a later log time than any earlier transaction, and returns the resulting head.
 async fn commit_some(client: &Client, outcomes: &mut AcknowledgedOutcomes) -> Head {
     tokio::time::sleep(Duration::from_millis(20)).await;
     for quantity in 1..=5 {
@@ -43,7 +43,7 @@ async fn run_json(runner: &RunbookRunner, line: &str) -> Value {
     printed
 }
 
-/// Waits until the metrics say that this head can be restored.
+/// Waits until the backup process's metrics show that the batch of `head` is backed up.
 async fn wait_until_backed_up(runner: &RunbookRunner, head: &Head) {
     let batch = || {
         let metrics = String::from_utf8(http_get(&runner.hosts[&'v'].http, "/metrics")?).unwrap();
@@ -121,7 +121,8 @@ async fn follow_runbook(mut runner: RunbookRunner, location: &str) {
             None
         );
     }
-    // the old repository refuses the new history, while it is shorter and when it is longer
+    // The old repository must refuse the restored cluster as a fork, whether that cluster's history is shorter or
+    // longer than the stored history.
     for _ in 0..2 {
         let again = format!("backups run {location} --key-file {key_file} --endpoint {}", runner.grpc('d'));
         assert_eq!(run_json(&runner, &again).await["fault"], "Forked");
@@ -197,7 +198,8 @@ async fn snapshots_share_files_expire_and_report_corruption() {
     }
 
     let chunks = objects(&directory.join("chunks"));
-    // The first two snapshots grow older than --keep. The third must not, however slowly it is taken.
+    // Wait until the first two snapshots are older than `--keep 6s`. The period is long enough that the third snapshot
+    // stays within it, even if that backup is slow.
     tokio::time::sleep(Duration::from_millis(6_100)).await;
     let (third, summary) = back_up("6s").await;
     assert_eq!(summary["expired_snapshots"], 1);
@@ -207,7 +209,7 @@ async fn snapshots_share_files_expire_and_report_corruption() {
         assert_eq!(verify(outside).await["fault"], "NotCovered");
     }
 
-    // Truncated files are copied again.
+    // Truncate the repository's chunk files. The next backup must upload them again.
     objects(&directory.join("chunks")).iter().for_each(|chunk| fs::write(chunk, []).unwrap());
     assert_eq!(verify(third).await["fault"], "ObjectDamaged");
     let ((fourth, _), _) = (back_up("1day").await, back_up("1day").await);
@@ -221,7 +223,8 @@ async fn snapshots_share_files_expire_and_report_corruption() {
     let verified = run_json(&runner, &format!("verify backup {} --snapshot {sixth}", directory.display())).await;
     assert_eq!(verified["head"], verify(seventh).await["head"]);
 
-    // a hole after the newest snapshot is filled
+    // Delete a log segment that follows the newest remaining snapshot. The next backup must upload the missing batches
+    // again.
     let (eighth, _) = back_up("1day").await;
     let (snapshots, log) = (objects(&directory.join("snapshots")), objects(&directory.join("log")));
     snapshots.iter().rev().take(2).chain(log.iter().nth_back(1)).for_each(|object| fs::remove_file(object).unwrap());
@@ -291,7 +294,7 @@ async fn a_restored_cluster_among_the_endpoints_is_skipped_and_unfinished_upload
         "Forked"
     );
 
-    // A reader that cannot write its pin can still read the repository.
+    // Verification must succeed even if it cannot write the pin file that protects the objects it reads from expiry.
     fs::remove_dir(directory.join("readers")).unwrap();
     fs::write(directory.join("readers"), []).unwrap();
     assert_eq!(

@@ -26,7 +26,7 @@ fn tables_directory(runner: &RunbookRunner, letter: char) -> PathBuf {
     ledger.join(fs::read_to_string(ledger.join("CURRENT_LEDGER")).unwrap().trim())
 }
 
-/// Flips a bit in each file of the owners' index, which applying entries never reads.
+/// Flips a bit in each SST file of the owner index. The node does not read this index when it applies log entries.
 fn corrupt_owner_index(runner: &RunbookRunner, letter: char) {
     let files = fs::read_dir(tables_directory(runner, letter)).unwrap().map(|entry| entry.unwrap().path());
     let files = files
@@ -39,7 +39,8 @@ fn corrupt_owner_index(runner: &RunbookRunner, letter: char) {
     }
 }
 
-/// Waits for a status, and requires the startup and liveness probes to pass all the while.
+/// Waits until a node's status satisfies `is_expected`, and asserts that its startup and liveness probes pass
+/// throughout.
 async fn wait_for_status(runner: &RunbookRunner, letter: char, is_expected: impl Fn(&Value) -> bool) {
     eventually(|| async {
         for probe in ["/health/live", "/health/startup"] {
@@ -129,7 +130,7 @@ async fn a_scrub_reports_faulty_startup_files_and_starts_no_repair() {
     for file in &files {
         fs::copy(file, file.with_extension("copy")).unwrap();
         let mut content = fs::read(file).unwrap();
-        // the key file still contains a valid key
+        // Replace the first byte with a different digit, so that the key file holds a wrong but well-formed key.
         content[0] = if content[0] == b'0' { b'1' } else { b'0' };
         fs::write(file, content).unwrap();
     }

@@ -1,4 +1,4 @@
-//! Tests the proof alarms runbook for a prover that is wrong.
+//! Tests the proof alarms runbook for false alarms, in which a faulty prover refutes a valid batch.
 
 use std::fs;
 use std::time::Duration;
@@ -41,7 +41,8 @@ async fn settle(runner: &RunbookRunner, reference: &str) -> u64 {
     post(runner, "settlements", issue).await["batch"].as_u64().unwrap()
 }
 
-/// Waits until the desk has stored proofs with these verdicts (true for PROVED), in the order of their transactions.
+/// Waits until the proofs in the desk's journal have the `expected` verdicts. There is one list per transaction, in log
+/// order, and `true` means proved.
 async fn wait_for_stored_proofs(runner: &RunbookRunner, expected: &[&[bool]]) {
     eventually(|| async {
         let journal = rusqlite::Connection::open(runner.hosts[&DESK_HOST].data.join("journal.sqlite")).unwrap();
@@ -112,7 +113,7 @@ async fn a_false_refutation_is_superseded_once_a_new_key_proves_the_batch_and_th
     wait_for_prover(&client, &new).await;
     assert_eq!(first_batch_of(&client, &new).await, batch);
 
-    // the refutation stands until its key is removed
+    // The refutation must remain in effect until the key of the prover that signed it is removed.
     let keys = format!("--cluster venue --node-key {node_keys} --prover-key {new}");
     for range in [String::new(), format!("--to {batch}")] {
         assert_fails(&runner, &format!("verify ledger {keys},{old} {range}"), &format!("admin remove-prover {old}"))
@@ -141,7 +142,8 @@ async fn a_false_refutation_is_superseded_once_a_new_key_proves_the_batch_and_th
     check_recovered_ledger(&runner, &keys, &old, batch).await;
 }
 
-/// Checks audits and backups of the ledger after recovery. `keys` holds flags that trust only the new prover.
+/// Checks audits and backups of the ledger after recovery. `trust_flags` contains the command-line flags that trust
+/// only the new prover.
 async fn check_recovered_ledger(runner: &RunbookRunner, keys: &str, old: &str, batch: u64) {
     for flags in [
         format!("--to {batch} --save-replay late.copy"),
@@ -189,7 +191,7 @@ async fn governors_supersede_the_verdicts_of_two_required_provers() {
     }
     wait_for_conditions(&runner, DESK_HOST, &["proof_refuted", "proof_inconclusive"]).await;
 
-    // the old keys are removed before their successors start
+    // Remove the old prover keys before starting the provers that replace them.
     let new = [key_file(&runner, "3.key").await, key_file(&runner, "4.key").await];
     apply_governed_change(&runner, &format!("add-prover {},{}", new[0].1, new[1].1)).await;
     apply_governed_change(&runner, &format!("remove-prover {},{}", old[0].1, old[1].1)).await;
@@ -205,7 +207,8 @@ async fn governors_supersede_the_verdicts_of_two_required_provers() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_key_returns_to_a_batch_that_an_earlier_successor_skipped() {
     let mut runner = new_runner(PAGE);
-    // from protocol 12 on, the successor returns to the batch itself
+    // Use protocol 11, because from protocol 12 onwards a prover goes back to a batch that it skipped, and no new key
+    // is needed.
     runner.limit_protocol(Some("11"));
     let _nodes = runner.start_cluster(&[]).await;
     let (client, node_keys) = (runner.client("abc"), wait_for_node_keys(&runner).await.join(","));
@@ -250,7 +253,8 @@ async fn a_prover_keeps_the_checkpoint_that_its_successor_needs_on_a_pruned_ledg
     commit_sample_transaction(&client).await;
     let batch = commit_sample_transaction(&client).await;
     attest_from(&client, replay, &old.0, batch, Verdict::Inconclusive("timeout".to_owned())).await;
-    // Each restart writes a checkpoint, and normally only the newest two are retained.
+    // Restart the prover four times to trigger checkpoint cleanup. Each restart writes a checkpoint, and normally only
+    // the newest two are retained.
     for _ in 0..4 {
         commit_sample_transaction(&client).await;
         catch_up(&runner, PROVER_HOST, &old, "").await;

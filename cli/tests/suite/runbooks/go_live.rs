@@ -1,5 +1,6 @@
-//! `seriatim init`, `init --finish` and `doctor` with real processes, which run from the files that `init` writes for the package.
-//! Only addresses and paths are replaced. The tests in `deploy/` run the guides themselves.
+//! Tests `seriatim init`, `init --finish` and `doctor` with real processes. The processes use the files that
+//! `init --platform package` generates, with only addresses and paths replaced. The deployment guides are tested in
+//! `deploy/`.
 
 use std::fs;
 use std::process::Output;
@@ -26,7 +27,8 @@ impl Deployment {
         Self { runner, directory, endpoints }
     }
 
-    /// Starts a process with the certificate of this name among a host's files.
+    /// Spawns a process that uses the files generated for `host`. `certificate` is the base name of its TLS certificate
+    /// and key files.
     fn spawn(&self, name: &str, host: char, certificate: &str, arguments: &[&str]) -> TestProcess {
         let file = |name: &str| format!("{}/hosts/{host}/{name}", self.directory);
         let tls = [
@@ -54,7 +56,7 @@ impl Deployment {
         let name = format!("prover-{host}");
         let [data, archive] = [name.as_str(), "repository"].map(|it| self.runner.path(it).display().to_string());
         let key = format!("{}/hosts/a/backup.key", self.directory);
-        // the ports of two hosts that run no node
+        // Use the HTTP ports of hosts `d` and `e`, which are free because no node runs there.
         let [listen_address, peer] =
             if host == 'a' { ['d', 'e'] } else { ['e', 'd'] }.map(|it| self.runner.hosts[&it].http.as_str());
         let storage = format!("{}/hosts/a/archive.env", self.directory);
@@ -75,12 +77,13 @@ impl Deployment {
         self.spawn("backups", 'a', "backups", &arguments.concat())
     }
 
-    /// Runs a command through one node only, as with a forwarded port.
+    /// Runs a `seriatim` command with a single node as its endpoint, as an operator would through a forwarded port.
     async fn command(&self, command: &str, options: &[&str]) -> Output {
         run(&[&[command, &self.directory, "--endpoint", self.runner.grpc('a'), "--json"], options].concat()).await
     }
 
-    /// The checks that fail, or `None` if the cluster could not be checked.
+    /// Runs `seriatim doctor`, and returns the names of the failed checks, or `None` if the cluster could not be
+    /// checked.
     async fn failing_checks(&self, options: &[&str]) -> Option<String> {
         let output = self.command("doctor", options).await;
         let report = json(&output);
@@ -105,7 +108,7 @@ impl Deployment {
         json(&output)["signatures_missing"].clone()
     }
 
-    /// Names three new keys as the governors.
+    /// Sets the deployment's governors to the three named key files, and creates the files if necessary.
     async fn choose_governors(&self, names: [&str; 3]) {
         let mut keys = Vec::new();
         for name in names {
@@ -136,7 +139,7 @@ async fn a_cluster_from_init_is_ready_only_with_signatures_backups_and_every_nod
     let [_a, _b, c] = ['a', 'b', 'c'].map(|host| site.spawn_node(host));
     site.wait_until_failing("stolen-key backup attestation retention offline-key deployment").await;
     assert_eq!(site.signatures_missing().await, 2);
-    // the second period is shorter, so it is not applied
+    // `init --finish` must apply the first retention period, but not the second, which would shorten it.
     for period in ["30days", "1h"] {
         expect_success(run(&["init", &site.directory, "--keep-history", period]).await);
         assert_eq!(stderr_text(&site.command("init", &["--finish"]).await).contains("period differs"), period == "1h");
@@ -145,7 +148,8 @@ async fn a_cluster_from_init_is_ready_only_with_signatures_backups_and_every_nod
     site.wait_until_failing("stolen-key backup archive offline-key prover-recovery deployment").await;
     expect_success(run(&["init", &site.directory, "--keep-history", "30days"]).await);
 
-    // signatures for other governors are neither submitted nor discarded
+    // Sign the appointment, then choose different governors. `init --finish` must neither submit nor discard the
+    // outdated signatures.
     site.sign("x").await;
     site.sign("y").await;
     site.choose_governors(["ann", "bob", "cat"]).await;
@@ -176,7 +180,8 @@ async fn a_cluster_from_init_is_ready_only_with_signatures_backups_and_every_nod
         "{status:#}"
     );
 
-    // the offline copy has the period that was never applied
+    // Rebuild the deployment from its `offline` directory, which still records the retention period that was never
+    // applied. The ledger's period must be used instead.
     let rebuilt = site.runner.path("rebuilt");
     fs::create_dir(&rebuilt).unwrap();
     std::os::unix::fs::symlink(format!("{}/offline", site.directory), rebuilt.join("offline")).unwrap();
@@ -202,7 +207,8 @@ async fn declined_protections_are_reported_as_accepted() {
     let accepted = report["checks"].as_array().unwrap().iter().filter(|check| check["verdict"] == "accepted");
     let accepted: Vec<_> =
         accepted.map(|check| (check["check"].as_str().unwrap(), check["findings"].as_array().unwrap().len())).collect();
-    // the second validator certificate is required even without governors
+    // The `stolen-key` check has only one finding, because `init` requires two validator certificates even without
+    // governors.
     assert_eq!(
         accepted,
         [

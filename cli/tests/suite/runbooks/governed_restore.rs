@@ -1,4 +1,4 @@
-//! Tests the restore of a ledger with governors, as the runbook of backups describes it.
+//! Tests restoring a governed ledger, as described in the backup and restore runbook.
 
 use serde_json::Value;
 
@@ -20,8 +20,10 @@ fn addresses(runner: &RunbookRunner, hosts: [char; 3]) -> String {
     hosts.map(|host| runner.grpc(host)).join(",")
 }
 
-/// Backs a governed cluster up into a directory, and from another node into a repository. Returns both. As in the package
-/// guide, the cluster requires two certificates and its nodes are the only validators.
+/// Starts a governed cluster, backs it up from two different nodes, and kills it. Returns the paths of the backup
+/// directory and the backup repository.
+///
+/// As in a package deployment, the nodes are the only validators, and two validator certificates are required.
 async fn back_up_and_kill_cluster(runner: &RunbookRunner) -> [String; 2] {
     let _old = runner.start_cluster(&["--validators", &addresses(runner, ['a', 'b', 'c'])]).await;
     let governors = [public_key(runner, "ann.key").await, public_key(runner, "bob.key").await].join(",");
@@ -78,7 +80,7 @@ async fn the_runbook_commands_restore_a_governed_ledger() {
         .run_ok("seriatim admin approve-restore --join 5=e:7400,6=f:7400 --prepare restore.txt --endpoint d:7400")
         .await;
     assert!(description.contains(&state), "{description}");
-    // `join --prepare` can still extend an approval, as in earlier releases
+    // Check that `join --prepare` can still add a node to a prepared restore approval, as in earlier releases.
     let file = runner.path("extended.txt").display().to_string();
     run_line(format!(
         "admin approve-restore --join 5={} --prepare {file} --endpoint {}",

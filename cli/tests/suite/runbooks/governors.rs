@@ -15,7 +15,8 @@ const PAGE: &str = include_str!("../../../../docs/runbooks/governors.md");
 const FILES: [&str; 9] =
     ["ann.key", "bob.key", "cat.key", "dan.key", "appoint.txt", "history.txt", "void.txt", "replace.txt", "rotate.txt"];
 
-/// Runs `seriatim admin` against node a. Arguments that end in `.txt` or `.key` name files in the runner's directory.
+/// Runs `seriatim admin` against the node on host `a`. Arguments that end in `.txt` or `.key` are resolved relative to
+/// the runner's directory.
 async fn admin(runner: &RunbookRunner, line: &str) -> Output {
     let is_file = |word: &str| word.ends_with(".txt") || word.ends_with(".key");
     let word = |word: &str| if is_file(word) { runner.path(word).display().to_string() } else { word.to_owned() };

@@ -1,7 +1,8 @@
-//! Drives the wallet and a real node through seeded rotations, interruptions, lost files and restores.
+//! A model-based test that runs the wallet and a real node through seeded sequences of key rotations, interruptions,
+//! lost files and restores.
 //!
-//! The model is the set of keys that were ever replaced, which no restore rewinds. After each step the owner must be able to
-//! spend, and the party's key must not be in that set.
+//! The model tracks every key that was ever retired, even if a restore undoes the rotation. After each step, the owner
+//! must be able to spend, and the party's current key must not be a retired key.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -31,7 +32,8 @@ enum Step {
     RestoreAndReapply,
     RestoreAndDiscard,
     RestoreWithoutPartyFile,
-    /// Restores with an old copy of the party file, which may record a later-revoked rotation as unfinished.
+    /// Restores the ledger and reverts to an old copy of the party file. That copy may list a rotation as unfinished
+    /// although its key has since been revoked.
     RestoreWithOldPartyFile,
 }
 
@@ -50,7 +52,8 @@ struct WalletOwner {
     runner: RunbookRunner,
     node: Option<TestProcess>,
     node_id: u64,
-    /// The injected bug: after a restore, the new key's file is chosen by the policy version alone.
+    /// Enables an injected bug: after a restore, the new key's file name is derived from the policy version alone,
+    /// which can reuse a retired key.
     reuses_files: bool,
 }
 
@@ -63,7 +66,7 @@ impl WalletOwner {
         self.run(&format!("wallet --key alice.key {line}")).await
     }
 
-    /// The policy's version, and the party's key.
+    /// Returns the version of the party's signing policy and its current spend key.
     async fn policy(&self) -> (u64, String) {
         let shown = self.wallet("policy show").await;
         (shown["version"].as_u64().unwrap(), shown["policy"]["spend"]["keys"][0].as_str().unwrap().to_owned())
@@ -87,7 +90,8 @@ impl WalletOwner {
         self.run("admin backup backup").await;
     }
 
-    /// Discards the changes that the ledger does not have, and finds the current key.
+    /// Updates the party file to match the ledger: discards policy changes that are not on the ledger, and locates the
+    /// current key.
     async fn reconcile(&self) {
         if let Ok(file) = PartyFile::load(&self.runner.path("alice.party")) {
             let committed = self.runner.client("a").policy_changes(&file.party).await.unwrap();
@@ -133,7 +137,8 @@ impl WalletOwner {
                 self.remove(self.wallet("rotate").await["new_key"]["source"].as_str().unwrap());
                 self.wallet("policy recover --sign-with recovery.key").await;
                 self.wallet("policy complete --wait").await;
-                // reapplying a recovery would wait for its delay again
+                // Take a new backup, so that a later restore does not have to reapply the key recovery and wait for its
+                // delay again.
                 self.back_up().await;
             }
             BackUp => self.back_up().await,

@@ -1,4 +1,5 @@
-//! Submits transactions during an operator's work, and checks afterwards that their outcomes still hold.
+//! Submits transactions in the background while a runbook is executed, and checks afterwards that their outcomes are
+//! unchanged.
 
 use std::sync::Arc;
 
@@ -11,21 +12,22 @@ use super::clients::{eventually, issue, key, with_timeout};
 use super::pace::LoadThrottle;
 use super::runner::RunbookRunner;
 
-/// Transactions with the outcomes that clients received. These must never change.
+/// Transactions and the outcomes that clients received for them. An acknowledged outcome must never change.
 pub(crate) type AcknowledgedOutcomes = Vec<(SignedTransaction, Outcome)>;
 
 pub(crate) async fn commit_with_retries(
     client: &Client,
     transaction: SignedTransaction,
 ) -> (SignedTransaction, Outcome) {
-    // On a busy machine, leadership may change, so an outcome may be unknown. Then the transaction is sent again, which is safe.
+    // Resubmit while the outcome is unknown, which can happen if the leader changes on a busy machine. Resubmission is
+    // idempotent.
     let known = |outcome: Outcome| (!matches!(outcome, Outcome::Unknown { .. })).then_some(outcome);
     let outcome = eventually(|| async { known(client.submit(&transaction).await) }).await;
     assert!(outcome.is_committed(), "{outcome:?}");
     (transaction, outcome)
 }
 
-/// Submits one transaction after another until it is stopped.
+/// A background task that submits transactions one at a time until it is stopped.
 pub(crate) struct BackgroundLoad {
     outcomes: Arc<Mutex<AcknowledgedOutcomes>>,
     throttle: LoadThrottle,
@@ -42,7 +44,7 @@ impl BackgroundLoad {
             loop {
                 task_throttle.tick().await;
                 let transaction = issue(&client, &key(1), key(2).party(), 1).await;
-                // a transaction that is refused or unknown is sent again, so that every committed one is recorded
+                // Resubmit until the transaction commits, so that no committed transaction goes unrecorded.
                 let outcome = loop {
                     let outcome = client.submit(&transaction).await;
                     if outcome.is_committed() {
@@ -82,7 +84,7 @@ pub(crate) async fn assert_outcomes_unchanged(client: &Client, outcomes: &Acknow
     }
 }
 
-/// Checks that these nodes have the same ledger.
+/// Asserts that the nodes on the given hosts have the same ledger.
 pub(crate) async fn assert_same_ledger(runner: &RunbookRunner, host_letters: &str) {
     let newest = with_timeout(runner.client(host_letters).head(Consistency::Linearizable)).await.unwrap().head;
     for letter in host_letters.chars() {
@@ -99,7 +101,7 @@ pub(crate) async fn assert_same_ledger(runner: &RunbookRunner, host_letters: &st
     }
 }
 
-/// A party's total of an asset, and the number of outputs that hold it.
+/// Returns a party's balance of an asset, and the number of outputs that make up the balance.
 pub(crate) async fn total_held(client: &Client, owner: &Party, asset: AssetType) -> (i128, usize) {
     let (mut sum, mut count, mut after) = (0, 0, None);
     loop {

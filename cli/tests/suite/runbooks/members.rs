@@ -19,7 +19,7 @@ use super::runner::{RunbookRunner, run, stderr_text};
 use crate::fixtures::process::TestProcess;
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/members.md");
-/// A small log is purged early, so that new nodes need a snapshot.
+/// Node flags that limit the Raft log's size, so that the log is purged early and new nodes need a snapshot.
 const SHORT_LOG_FLAGS: [&str; 2] = ["--log-bytes-max", "500000"];
 
 /// Returns the health that a node reports, or an empty string if the node does not respond.
@@ -59,7 +59,7 @@ async fn the_runbook_commands_form_grow_repair_and_shrink_a_cluster() {
     let load = BackgroundLoad::start(runner.client("abc"));
     load.wait_for_progress().await;
 
-    // the cluster grows from three nodes to five
+    // Grow the cluster from three nodes to five.
     nodes.insert('d', runner.spawn_line('d', &later_node_command(4, 'd')));
     let printed = runner.run_ok("seriatim admin join 4 d:7400 --endpoint a:7400,b:7400,c:7400").await;
     assert_eq!(printed, "node 4 votes\n");
@@ -116,7 +116,8 @@ async fn lose_a_disk(
     lost_disk.display().to_string()
 }
 
-/// The replaced node returns with its old data at another address.
+/// Restarts the replaced node from its old disk at another address, and asserts that it exits without causing an
+/// election.
 async fn start_on_old_disk(runner: &RunbookRunner, lost_disk: &str, load: &BackgroundLoad) {
     let term = async || runner.status('a').await["term"].as_u64().unwrap();
     let before = term().await;
@@ -148,7 +149,7 @@ async fn a_first_start_that_is_interrupted_is_repeated_and_forms_one_cluster() {
     eventually(started).await;
     drop(nodes);
     let nodes = runner.start_cluster(&[]).await;
-    // The runbook prescribes this step after an interrupted first start.
+    // Raise the protocol version, as the runbook prescribes after an interrupted first start.
     super::roles::run_ok(&["admin", "raise-protocol", "--endpoint", runner.grpc('a')]).await;
     for letter in "abc".chars() {
         eventually(|| async { runner.http_status(letter).await["incarnation"].as_str().map(drop) }).await;
@@ -162,13 +163,13 @@ async fn a_first_start_that_is_interrupted_is_repeated_and_forms_one_cluster() {
     }
     assert_same_ledger(&runner, "abc").await;
     drop(nodes);
-    // all nodes start again with the same commands
+    // Restart all nodes with their original commands.
     let _nodes = runner.start_cluster(&[]).await;
     assert_outcomes_unchanged(&runner.client("abc"), &outcomes).await;
     assert_same_ledger(&runner, "abc").await;
 }
 
-/// Fills the ledger and the log with some megabytes. All owners differ, because repeated content would be compressed.
+/// Commits a few megabytes of outputs. Each output has a different owner, so that the data does not compress well.
 async fn fill_ledger(client: &Client) {
     for round in 0_u64..60 {
         let mut transaction = client.begin().await.unwrap();
@@ -181,7 +182,7 @@ async fn fill_ledger(client: &Client) {
     }
 }
 
-/// A running `admin join`, with its output line by line.
+/// A running `seriatim admin join` process, whose standard error can be read line by line.
 struct JoinProcess {
     process: Child,
     stderr: BufReader<std::process::ChildStderr>,
@@ -266,7 +267,7 @@ async fn a_join_completes_after_its_learner_is_killed_during_a_snapshot() {
     assert_same_ledger(&runner, "abcd").await;
 }
 
-/// Polls without pause until a node lists another one as a voter, whether that is committed or not.
+/// Polls every millisecond until a host lists `node` as a voter, even if the membership change is not committed yet.
 async fn wait_until_listed_as_voter(runner: &RunbookRunner, letter: char, node: u64) {
     let admin = AdminClient::connect(format!("http://{}", runner.grpc(letter))).await.unwrap();
     let polling = async {
@@ -297,7 +298,8 @@ async fn a_promotion_completes_after_the_leader_is_killed() {
         nodes.push((host, node_id, runner.spawn_node(host, node_id, &["node"])));
         let joining = JoinProcess::start(&runner, &node_id.to_string(), host, letters).wait_until_added().await;
         if node_id == 5 {
-            // the first leader is killed immediately, the second one during the change or right after it
+            // For node 5, kill the leader during or right after the promotion. For node 4, the leader was killed as
+            // soon as the learner was added.
             wait_until_listed_as_voter(&runner, leader, 5).await;
         }
         let position = nodes.iter().position(|(letter, _, _)| *letter == leader).unwrap();
@@ -343,14 +345,14 @@ async fn a_removal_completes_after_the_leader_is_killed() {
     let leader = runner.wait_for_leader("abcd").await;
     let load = BackgroundLoad::start(runner.client("abcd"));
     load.wait_for_progress().await;
-    // no transactions are submitted now, so the next entry in the leader's log is the change
+    // Stop the load, so that the next entry in the leader's log is the membership change.
     let mut outcomes = load.stop().await;
     let others: Vec<char> = nodes.keys().copied().filter(|letter| *letter != leader).collect();
     let [leaves, stay @ ..] = others.as_slice() else { panic!("{others:?}") };
     let node_id = nodes[leaves].0.to_string();
     let before = last_log_index(&runner, leader).await;
 
-    // With only two of four voters, nothing can commit, so the command cannot finish.
+    // Pause two of the four voters, so that the removal cannot commit.
     stay.iter().for_each(|letter| nodes[letter].1.pause());
     let all_endpoints = "abcd".chars().map(|letter| runner.grpc(letter).to_owned()).collect::<Vec<_>>().join(",");
     let (at_the_leader, removed) = (runner.grpc(leader).to_owned(), node_id.clone());

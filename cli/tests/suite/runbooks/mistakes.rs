@@ -11,7 +11,7 @@ use super::load::{assert_outcomes_unchanged, assert_same_ledger, commit_with_ret
 use super::runner::{RunbookRunner, http_get, run, stderr_text};
 use crate::fixtures::process::TestProcess;
 
-/// Starts three nodes on hosts a, b and c, makes node a the leader, and commits a transaction.
+/// Starts three nodes on hosts `a`, `b` and `c`, makes node 1 the leader, and commits a transaction.
 async fn three_nodes(runner: RunbookRunner) -> (RunbookRunner, [TestProcess; 3]) {
     let nodes = runner.start_cluster(&[]).await;
     make_leader(&runner, "1").await;
@@ -28,7 +28,7 @@ async fn admin(runner: &RunbookRunner, letter: char, arguments: &[&str]) -> Resu
     if output.status.success() { Ok(String::from_utf8(output.stdout).unwrap()) } else { Err(stderr_text(&output)) }
 }
 
-/// Spawns a node on a machine, without `--members` unless the arguments have it.
+/// Spawns a node with a host's addresses and the given data directory. No `--members` flag is added to `arguments`.
 fn spawn(runner: &RunbookRunner, name: &str, (letter, data): (char, &Path), arguments: &str) -> TestProcess {
     let host = &runner.hosts[&letter];
     let line =
@@ -52,7 +52,7 @@ async fn exit_code(runner: &RunbookRunner, name: &str, process: TestProcess, exp
     code
 }
 
-/// Waits until a machine's node has refused a message for this reason.
+/// Waits until a node's metrics show that it has refused a peer's message for `reason`.
 async fn wait_for_refusal(runner: &RunbookRunner, letter: char, reason: &str) {
     let series = format!("seriatim_peer_refusals_total{{reason=\"{reason}\"}} ");
     eventually(|| async {
@@ -62,7 +62,7 @@ async fn wait_for_refusal(runner: &RunbookRunner, letter: char, reason: &str) {
     .await;
 }
 
-/// Tries a transaction for long enough that a cluster with a majority would commit it.
+/// Returns whether a node commits a transaction within three seconds, which is enough time if the cluster has a quorum.
 async fn can_commit(runner: &RunbookRunner, letter: char) -> bool {
     let client = client::Client::builder().endpoint(runner.grpc(letter)).deadline(Duration::from_secs(3));
     let client = client.connect().unwrap();
@@ -77,7 +77,7 @@ async fn can_commit(runner: &RunbookRunner, letter: char) -> bool {
 async fn a_node_moved_to_another_members_address_counts_once_and_its_old_address_can_be_reused() {
     let (runner, [_one, two, three]) = three_nodes(RunbookRunner::with_quick_elections("")).await;
     drop((two, three));
-    // node 2 at the address of node 3, which is down; a new node at the address of node 2
+    // Restart node 2 at the address of node 3, which is down. Then start a new node at the old address of node 2.
     let two = spawn(&runner, "two", ('c', data_dir(&runner, 'b')), "--cluster venue --id 2");
     runner.ready('c').await;
     wait_for_refusal(&runner, 'c', "other_node").await;
@@ -98,7 +98,7 @@ async fn a_removed_node_gets_no_vote_from_an_empty_node_and_exits_once_a_majorit
     eventually(|| async { admin(&runner, 'a', &["remove", "2"]).await.ok() }).await;
     commit_sample_transaction(&runner.client("a")).await;
     drop((one, three));
-    // An empty node has the address and even the node id of node 3.
+    // Start a node with an empty data directory, using both the address and the node id of node 3.
     let empty = spawn(&runner, "empty", ('c', data_dir(&runner, 'd')), "--cluster venue --id 3");
     let two = spawn(&runner, "two", ('b', data_dir(&runner, 'b')), "--cluster venue --id 2");
     wait_for_refusal(&runner, 'c', "other_key").await;
@@ -112,7 +112,8 @@ async fn a_removed_node_gets_no_vote_from_an_empty_node_and_exits_once_a_majorit
     assert_eq!(exit_code(&runner, "two", two, "node 2 was removed from the cluster").await, Some(0));
     let again = spawn(&runner, "again", ('b', data_dir(&runner, 'b')), "--cluster venue --id 2");
     assert_eq!(exit_code(&runner, "again", again, "seriatim admin undo-removal").await, Some(1));
-    // The node's own ledger has no record of the removal, but the members still do.
+    // Undoing the removal succeeds, because the node's own ledger does not record it. The other members do record it,
+    // so the node must exit again.
     assert!(
         undo_removal(&runner, data_dir(&runner, 'b')).await.unwrap().contains("no longer considers itself removed")
     );
@@ -207,7 +208,8 @@ async fn a_node_whose_log_is_an_empty_directory_does_not_start() {
     assert_eq!(exit_code(&runner, "lone", lone(), "its volume is not mounted").await, Some(1));
 }
 
-/// The disk copy is a snapshot of a running machine, so it records every start of that node.
+/// Copies the disk while the node is running. The copy therefore records every start of the node, and the rollback
+/// cannot be detected from a missing start.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_on_a_rolled_back_disk_exits_and_cannot_rejoin_while_the_leader_is_down() {
     let (runner, [one, two, three]) = three_nodes(RunbookRunner::new("")).await;
@@ -233,8 +235,8 @@ async fn a_node_on_a_rolled_back_disk_exits_and_cannot_rejoin_while_the_leader_i
         .await;
 }
 
-/// The power fails right after a commit, before any registry has recorded the commit. Only the leader's longer log
-/// contains it.
+/// Simulates a power failure right after a commit, before the cluster has recorded which nodes acknowledged it. After a
+/// follower's disk is rolled back, only the old leader's log contains the commit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_a_full_restart_a_rolled_back_node_does_not_outvote_the_member_with_the_commit() {
     let (mut runner, [one, two, three]) = three_nodes(RunbookRunner::new("")).await;
@@ -247,7 +249,8 @@ async fn after_a_full_restart_a_rolled_back_node_does_not_outvote_the_member_wit
     commit_sample_transaction(&client).await;
     let last = commit_with_retries(&client, issue(&client, &key(1), key(2).party(), 777).await).await;
     drop((one, two));
-    // The first election waits for twice the longest timeout, here 9.8 s. So a busy machine has time to start node 1.
+    // Set a long election timeout, so that even a busy machine starts node 1 before the first election. That election
+    // is delayed by twice the maximum timeout, which gives 9.8 s here.
     runner.environment.push(("SERIATIM_ELECTION_TIMEOUT_MS", "4000".to_owned()));
     let _old = spawn(&runner, "old", ('b', &copied), "--cluster venue --id 2");
     let _three = runner.spawn_initial_node(3, &[]);
@@ -260,7 +263,8 @@ async fn after_a_full_restart_a_rolled_back_node_does_not_outvote_the_member_wit
     assert_outcomes_unchanged(&runner.client("c"), &vec![last]).await;
 }
 
-/// The evidence of the rollback is the last entry in the restarted member's log.
+/// Checks that a restarted member detects a peer's disk rollback even if the only evidence is the last entry in its own
+/// log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_member_detects_a_rolled_back_disk_before_any_election() {
     let (runner, [one, two, three]) = three_nodes(RunbookRunner::with_quick_elections("")).await;
@@ -355,7 +359,8 @@ async fn a_leader_stops_on_request_while_a_change_of_members_cannot_commit() {
     let arguments = ["admin", "add-learner", "4", runner.grpc('d'), "--endpoint", runner.grpc('a')];
     let _adding = runner.spawn("adding", arguments.map(str::to_owned).to_vec());
     let has_started = || async { (runner.http_status('a').await["last_log_index"].as_u64() > before).then_some(()) };
-    // A leader that has already noticed its unresponsive followers does not start the change.
+    // Wait only briefly for the membership change to start. A leader that has already noticed its unresponsive
+    // followers never starts it.
     drop(tokio::time::timeout(Duration::from_secs(2), eventually(has_started)).await);
     one.stop().await;
 }

@@ -11,7 +11,8 @@ const BURST_REQUESTS: u32 = 20;
 /// during every outage.
 const REQUEST_PAUSE: Duration = Duration::from_millis(150);
 
-/// A throttle that holds the number of requests that may still be sent without a pause. Clones share the count.
+/// A throttle for a background load. It counts the requests that may still be sent without a pause, and clones share
+/// the count.
 #[derive(Clone, Default)]
 pub(crate) struct LoadThrottle(Arc<AtomicU32>);
 

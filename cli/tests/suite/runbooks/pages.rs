@@ -36,7 +36,7 @@ fn every_section_has_a_test_that_runs_all_of_its_commands() {
     let (pages, mut sources) = (files(RUNBOOKS_DIRECTORY, "md"), files(TESTS_DIRECTORY, "rs"));
     let module_declarations =
         fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(TESTS_DIRECTORY).with_extension("rs")).unwrap();
-    // A file that is not declared as a module is never run.
+    // Ignore source files that are not declared as modules, because their tests never run.
     sources.retain(|(path, _)| {
         module_declarations.lines().any(|line| line == format!("mod {};", name(path).replace(".rs", "")))
     });
@@ -50,7 +50,7 @@ fn every_section_has_a_test_that_runs_all_of_its_commands() {
     assert!(!pages.is_empty(), "no runbooks were found");
 }
 
-/// Commands must be in code blocks of a kind that the tests read.
+/// Checks that every runbook command is in an `sh` code block, because the runbook tests read no other blocks.
 #[test]
 fn every_command_of_a_page_is_in_a_shell_block() {
     for (path, page) in files(RUNBOOKS_DIRECTORY, "md") {

@@ -22,7 +22,7 @@ async fn a_gap_holds_back_attestation_until_it_is_acknowledged_and_is_always_lis
     let end = runner.status('a').await["earliest_evidence_batch"].as_u64().unwrap() - 1;
     assert!(end >= last);
 
-    // the prover has a checkpoint, but no access to the archive
+    // Create a proof gap: start the prover from a checkpoint after the pruned batches, without access to the archive.
     runner.exec_ok('a', &format!("{replay} --archive archive --to {end} --save-replay start.copy")).await;
     let _prover = runner.spawn_empty_prover('a', &format!(" --replay-copy {}", runner.file("start.copy")));
     runner.wait_for_batch('a', "/proofs/provers/0/last_batch", end + 1).await;

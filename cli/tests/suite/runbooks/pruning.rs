@@ -71,7 +71,7 @@ impl IssueLoad {
         self.throttle.wait_for_progress(5, count).await;
     }
 
-    /// Stops the submissions. The transaction that is pending then may or may not be committed.
+    /// Stops the load, and returns its results. The transaction in flight is counted as having an unknown outcome.
     async fn stop(self) -> IssueResults {
         self.task.abort();
         drop(self.task.await);
@@ -95,7 +95,8 @@ async fn wait_until_pruned(runner: &RunbookRunner, letter: char, batch: u64) -> 
     eventually(|| async { Some(earliest_batch(runner, letter).await).filter(|earliest| *earliest > batch) }).await
 }
 
-/// Asks a node for the first batch, which must be refused. Returns the earliest batch that it offers.
+/// Requests pruned batch 1 from a node and asserts that the node refuses. Returns the earliest retained batch, as
+/// reported in the error.
 async fn earliest_batch_in_refusal(runner: &RunbookRunner, letter: char) -> u64 {
     let error = match with_timeout(runner.client(&letter.to_string()).evidence(1)).await {
         Ok(mut evidence) => with_timeout(evidence.next()).await.unwrap().unwrap_err(),
@@ -106,7 +107,7 @@ async fn earliest_batch_in_refusal(runner: &RunbookRunner, letter: char) -> u64 
     error.earliest_batch.unwrap()
 }
 
-/// The decision that a node returns for a transaction that is sent again.
+/// Resubmits a transaction to one node, and returns the node's decision.
 async fn decision(runner: &RunbookRunner, letter: char, transaction: &SignedTransaction) -> Decision {
     let mut ledger = LedgerClient::connect(format!("http://{}", runner.grpc(letter))).await.unwrap();
     let submission = wire::Submission { tag: 1, transactions: vec![transaction.bytes().clone()] };
@@ -138,7 +139,7 @@ async fn kill_each_during_pruning(
     }
 }
 
-/// Every node refuses readers of the first batch, and names the earliest one that is available.
+/// Checks that every node refuses to serve pruned batch 1, and reports its earliest retained batch instead.
 async fn check_pruned_reads_are_refused(runner: &mut RunbookRunner) {
     for letter in INITIAL_HOSTS.chars() {
         eventually(|| async { (earliest_evidence_batch(runner, letter).await > 1).then_some(()) }).await;
@@ -168,7 +169,8 @@ async fn verify_from_checkpoint(runner: &mut RunbookRunner, node_keys: &str, pro
     assert!(reason.contains("has pruned its first batches") && reason.contains("--replay-copy FILE"), "{reason}");
     let trust = runner.path("trust.toml").display().to_string();
     runner.replacements.push(("trust.toml", trust.clone()));
-    // A checkpoint is usable only until the ledger prunes the batches after it.
+    // Retry with a newer checkpoint on failure, because a checkpoint becomes unusable once the ledger prunes the
+    // batches after it.
     with_timeout(async {
         loop {
             runner.download("curl -fsS http://prover:7680/v1/replay-copy >replay.copy").await;
@@ -243,7 +245,7 @@ async fn history_is_pruned_under_load_while_nodes_are_killed() {
     let printed = runner.run_ok("seriatim admin keep-references everything --endpoint a:7400").await;
     assert_eq!(printed, "references are retained for ever\n");
 
-    // keeping everything stops the pruning, but does not restore what was pruned
+    // Unlimited retention must stop further pruning. It does not restore batches that are already pruned.
     let printed = runner.run_ok("seriatim admin keep-history everything --endpoint a:7400,b:7400,c:7400").await;
     assert_eq!(printed, "history is kept for ever; transactions may be valid for 1day\n");
     let client = runner.client(INITIAL_HOSTS);
@@ -253,7 +255,7 @@ async fn history_is_pruned_under_load_while_nodes_are_killed() {
     };
     let (first, time) = history_start().await;
     assert!(first > pruned_until, "{first}: until then it moved on, from {pruned_until}");
-    // waits for longer, in log time, than pruning takes for a step
+    // Wait for two seconds of log time, which is long enough for another pruning step if pruning were still enabled.
     eventually(|| async { (history_start().await.1 > time.plus_millis(2_000)).then_some(()) }).await;
     let results = issuing.stop().await;
     assert_same_ledger(&runner, INITIAL_HOSTS).await;
@@ -266,7 +268,7 @@ async fn history_is_pruned_under_load_while_nodes_are_killed() {
         );
     }
 
-    // all unspent outputs exist exactly once, whatever their age
+    // Check that pruning has neither lost nor duplicated any unspent output.
     let balance = total_held(&client, &key(2).party(), asset(&key(1))).await;
     let committed = results.committed.len();
     assert!((committed..=committed + results.unknown).contains(&balance.1), "{balance:?} of {committed}");
@@ -324,7 +326,8 @@ async fn pruning_waits_for_a_killed_prover_until_the_operator_overrides_it() {
     runner.assert_all_ran_in(WAITING_SECTIONS);
 }
 
-/// The first pruning step removes every batch before the new period. A prover that crashes then needs a later checkpoint.
+/// When the retention period is shortened, the ledger prunes all older batches at once. A prover must therefore write a
+/// new checkpoint, or it could not resume after a crash.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_prover_writes_a_new_checkpoint_when_a_shorter_retention_would_invalidate_the_last() {
     let runner = RunbookRunner::new(PAGE);
@@ -350,7 +353,8 @@ async fn a_prover_writes_a_new_checkpoint_when_a_shorter_retention_would_invalid
     run_ok(&["admin", "keep-history", "1day", "--endpoint", runner.grpc('a')]).await;
     let before = attest_all().await;
 
-    // Let the checkpoint age by more than a third of the next retention period, without any new batch.
+    // Wait until the prover's checkpoint is older than a third of the retention period that is set next. No batch is
+    // committed in the meantime.
     tokio::time::sleep(Duration::from_secs(4)).await;
     run_ok(&["admin", "keep-history", "10s", "--endpoint", runner.grpc('a')]).await;
     let after = attest_all().await;

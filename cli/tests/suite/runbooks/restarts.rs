@@ -34,7 +34,7 @@ fn print_gap(settled: &[TimedSettlement], scenario: &str) {
 /// Stops a node gracefully and starts it again. Settlements must continue while it is down, and afterwards.
 async fn restart(nodes: &mut RollingCluster, runner: &mut RunbookRunner, letter: char, settling: &SettlementLoad) {
     nodes.stop(runner, letter).await;
-    // A leader that stops transfers leadership, so no client waits for an election timeout.
+    // A leader must transfer leadership before it stops, so that no client waits for an election timeout.
     assert!(!RollingCluster::stopped_as_leader(runner, letter), "{letter} stopped without handing over");
     settling.wait_for_progress().await;
     nodes.start(runner, letter).await;
@@ -118,8 +118,8 @@ async fn a_leader_that_is_killed_during_a_transfer_fails_no_settlement() {
     let settling = SettlementLoad::start(&client).await;
     settling.wait_for_progress().await;
 
-    // The successor is paused, so the command cannot finish. A leader that is transferring leadership sequences no more
-    // transactions.
+    // Pause the target node, so that the leadership transfer cannot finish. Settlements then stall, because a leader
+    // sequences no transactions during a transfer.
     nodes.pause('b');
     let arguments = runner.arguments('d', TRANSFER_COMMAND);
     let transfer_task = tokio::spawn(seriatim(arguments));
@@ -160,7 +160,7 @@ async fn the_cluster_survives_a_transfer_of_leadership_to_a_dead_node() {
     assert!(stderr_text(&refused).contains("did not take over"), "{}", stderr_text(&refused));
     commit_sample_transaction(&client).await;
     let _back = runner.start_initial_node(usize::try_from(node_id).unwrap()).await;
-    // repeating the command completes the transfer
+    // Repeat the leadership transfer, which must succeed now that the target node is running.
     eventually(|| async { run(&transfer).await.status.success().then_some(()) }).await;
     eventually(|| async { (runner.status(successor).await["role"] == "leader").then_some(()) }).await;
     commit_sample_transaction(&client).await;

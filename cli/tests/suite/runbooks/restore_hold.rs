@@ -1,4 +1,5 @@
-//! Tests the restore hold with real processes: a key that was revoked after the restore point never works.
+//! Tests the restore hold, which blocks transactions on a restored ledger until an operator resumes it. A key that was
+//! revoked after the restore point must never work again.
 
 use std::fs;
 use std::process::Output;
@@ -49,7 +50,8 @@ async fn restore(runner: &RunbookRunner, source: &str, data_dir: &str) -> Value 
     run_json(runner, 'd', &line).await
 }
 
-/// Submits a transaction under a founding key once, and checks the node's response.
+/// Submits a transaction signed with a party's founding key, without retries, and asserts that the response contains
+/// `expected`.
 async fn assert_response(runner: &RunbookRunner, host: char, name: &str, expected: &str) {
     let (client, key) = (runner.client(&host.to_string()), Key::load(&runner.path(name)).unwrap());
     let transactions = vec![issue(&client, &key, key.party(), 1).await.bytes().clone()];
@@ -64,7 +66,8 @@ async fn assert_response(runner: &RunbookRunner, host: char, name: &str, expecte
     assert!(result.contains(expected), "{name} on {host}: {result}");
 }
 
-/// Backs up a ledger that has no policies yet, into a directory and a repository. Returns the batch of both.
+/// Backs up a ledger that has no signing policies yet to both a directory and a repository. Returns the last batch in
+/// the backups.
 async fn back_up(runner: &RunbookRunner) -> Value {
     for name in ["alice", "bob", "carol", "backup"] {
         assert!(try_run(runner, 'a', &format!("key {name}.key")).await.status.success());
@@ -74,7 +77,8 @@ async fn back_up(runner: &RunbookRunner) -> Value {
     run_json(runner, 'a', BACKUP_COMMAND).await["batch"].clone()
 }
 
-/// Alice's rotation is recorded in the repository, Bob's only in his party file, and Carol has to rotate again.
+/// Covers three ways to revoke a key again after a restore. Alice's rotation is reapplied from the backup repository,
+/// Bob's is reapplied from his party file, and Carol signs a new rotation.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_runbook_commands_keep_revoked_keys_revoked() {
     let mut runner = RunbookRunner::new(PAGE);
@@ -151,7 +155,8 @@ async fn a_backup_from_before_policies_is_held_if_only_a_later_snapshot_has_a_ro
 
     let _d = spawn(&runner, 'd', "--id 4").ready().await;
     assert_response(&runner, 'd', "alice.key", "admin resume").await;
-    // an operator who resumes too early does not expose a party whose rotation the restore has seen
+    // Resume the ledger before reapplying Alice's key rotation. She must stay blocked, because the restore detected
+    // that her rotation was lost.
     assert!(run_json(&runner, 'd', "admin resume").await["done"].to_string().contains("1 party is blocked"));
     assert_response(&runner, 'd', "alice.key", "is blocked").await;
     assert_response(&runner, 'd', "bob.key", "Committed").await;

@@ -6,7 +6,7 @@ use super::clients::eventually;
 use super::runner::{LEDGER, RunbookRunner, run, stderr_text};
 use crate::fixtures::process::TestProcess;
 
-/// The machines of the first three nodes.
+/// The hosts of the three initial nodes, one letter per host.
 pub(crate) const INITIAL_HOSTS: &str = "abc";
 
 /// Creates a key file if it does not exist. Returns its path and the public key.
@@ -32,7 +32,7 @@ pub(crate) fn node_addresses(runner: &RunbookRunner) -> String {
     INITIAL_HOSTS.chars().map(|letter| runner.grpc(letter).to_owned()).collect::<Vec<_>>().join(",")
 }
 
-/// Starts a validator on machine v, and waits until it is ready.
+/// Starts a validator on host `v`, and waits until it is ready.
 pub(crate) async fn validator(runner: &RunbookRunner, key_file: &str) -> TestProcess {
     spawn_validator(runner, key_file).ready().await
 }
@@ -94,7 +94,8 @@ pub(crate) async fn wait_for_node_keys(runner: &RunbookRunner) -> Vec<String> {
     .await
 }
 
-/// Removes the nodes' own keys from the validators, so that a missing validator is noticed. Returns the nodes' keys.
+/// Makes `validator` the only validator by removing the nodes' own keys, so that nothing commits while it is down.
+/// Returns the nodes' keys.
 pub(crate) async fn require_validator(runner: &RunbookRunner, validator: &str) -> Vec<String> {
     let keys = wait_for_node_keys(runner).await;
     let endpoint = runner.grpc('a').to_owned();

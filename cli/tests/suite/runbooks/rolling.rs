@@ -11,7 +11,7 @@ const START_NODE_A_COMMAND: &str = "seriatim node --initialize --cluster venue -
                     /var/lib/seriatim --listen 0.0.0.0:7400 --http-listen 0.0.0.0:7480";
 const STATUS_COMMAND: &str = "seriatim admin status --endpoint a:7400,b:7400,c:7400";
 
-/// The running nodes, by machine.
+/// A three-node cluster for rolling restarts. It maps each host letter to its running node process.
 pub(crate) struct RollingCluster(BTreeMap<char, TestProcess>);
 
 impl RollingCluster {

@@ -24,11 +24,12 @@ use super::runner::{LEDGER, RunbookRunner, http_get, stderr_text};
 use crate::fixtures::process::TestProcess;
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/key-rotation.md");
-/// The hosts of the runbook's second validator and of its prover.
+/// The host that runs the validator with the new key.
 const SECOND_VALIDATOR_HOST: char = 'e';
 const PROVER_HOST: char = 'f';
 
-/// Clients of all nodes that submit one transaction after another. They record every outcome and send nothing again.
+/// A background load of three clients that each submit one transaction at a time. The load records every outcome and
+/// never resubmits.
 struct SubmissionLoad {
     outcomes: Arc<Mutex<AcknowledgedOutcomes>>,
     stopping: Arc<AtomicBool>,
@@ -76,7 +77,7 @@ impl SubmissionLoad {
     }
 }
 
-/// Submits a transaction to one node, which must have it certified.
+/// Commits a transaction through one node, which makes that node request a validator certificate.
 async fn submit_at(runner: &RunbookRunner, letter: char) {
     let client = runner.client(&letter.to_string());
     let transaction = issue(&client, &key(1), key(3).party(), 1).await;
@@ -142,7 +143,7 @@ async fn rotate_validator_key(
     [new, node]
 }
 
-/// A validator with the retired key returns, and must get no bundles.
+/// Restarts a validator with the retired key, and checks that no node sends it any bundles.
 async fn check_old_validator_gets_no_bundles(runner: &RunbookRunner, load: &SubmissionLoad) -> TestProcess {
     let (file, old_key) = key_file(runner, "validator-1.key").await;
     let returned = spawn_validator(runner, &file);
@@ -192,8 +193,8 @@ async fn rotate_prover_key(runner: &mut RunbookRunner, load: &SubmissionLoad, ol
     new
 }
 
-/// The attestations of both keys form one chain, each key counts for its own part, and new attestations of the old key are
-/// refused.
+/// Checks that the old and new prover keys together attest every batch exactly once, that each key counts only for its
+/// own batches, and that new attestations by the old key are refused.
 async fn check_old_attestations(runner: &mut RunbookRunner, client: &Client, node_keys: &[String]) {
     let (file, old_key) = key_file(runner, "prover-1.key").await;
     let old: Party = old_key.parse().unwrap();
@@ -209,7 +210,7 @@ async fn check_old_attestations(runner: &mut RunbookRunner, client: &Client, nod
     let (last, first) = (&attestations[last_of_old_key], &attestations[last_of_old_key + 1]);
     assert!(attestations[last_of_old_key + 1..].iter().all(|attestation| attestation.prover != old));
 
-    // a true attestation that continues the old key's chain
+    // Sign an otherwise valid attestation with the removed prover key. The node must refuse it.
     let key = Key::load(file.as_ref()).unwrap();
     let late = Findings { predecessor: last.hash(), ..first.findings.clone() }.sign(key.signing_key());
     let refused = with_timeout(client.submit_attestation(&late)).await.unwrap_err();
@@ -262,7 +263,8 @@ async fn the_runbook_commands_rotate_keys_under_load() {
     let data_dir = format!("{}-prover", host.data.display());
     let proving = prover(&runner, "old-prover", &prover_file, &data_dir, &host.http).await;
 
-    // Transactions get no response until a validator is available.
+    // Retry the first transaction until it commits, because transactions get no response until the validator is
+    // available.
     let client = runner.client(INITIAL_HOSTS);
     let transaction = issue(&client, &key(1), key(2).party(), 1).await;
     let first_outcome = eventually(|| async {
@@ -278,7 +280,7 @@ async fn the_runbook_commands_rotate_keys_under_load() {
     let _prover = rotate_prover_key(&mut runner, &load, proving).await;
     check_old_attestations(&mut runner, &client, &node_keys).await;
 
-    // the old prover returns and waits, because its key is no longer configured
+    // Restart the old prover. It must wait instead of attesting, because its key is no longer configured.
     let elsewhere = runner.path("elsewhere").display().to_string();
     let _refused = spawn_prover(&runner, "refused-prover", &prover_file, &elsewhere, &runner.hosts[&'d'].http);
     let log = runner.path("refused-prover.log");

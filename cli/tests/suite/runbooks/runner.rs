@@ -1,7 +1,7 @@
 //! Runs a runbook's commands as printed, with all of the runbook's hosts mapped to the local machine.
 //!
-//! The `start` methods return when the process is ready. The `spawn` methods return at once. They are for processes that cannot be
-//! ready yet, such as a node that still has to join or has no quorum, and for processes that are expected to fail.
+//! The `start` methods return once the process is ready. The `spawn` methods return immediately. Use `spawn` for a
+//! process that is expected to fail or cannot become ready yet, such as a node that has not joined or has no quorum.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,7 +51,7 @@ pub(crate) struct RunbookRunner {
     pub(crate) hosts: BTreeMap<char, Host>,
     /// The environment variables of every process.
     pub(crate) environment: Vec<(&'static str, String)>,
-    /// Additional texts to replace in the runbook's commands, each with its replacement.
+    /// Additional substitutions to apply to the runbook's commands, as pairs of original text and replacement.
     pub(crate) replacements: Vec<(&'static str, String)>,
     pub(crate) executed_commands: BTreeSet<String>,
 }
@@ -100,11 +100,11 @@ impl RunbookRunner {
     }
 
     pub(crate) fn client(&self, host_letters: &str) -> Client {
-        // valid for long enough that a test can send transactions again at its end
+        // Use a validity period of one hour, so that a test can still resubmit its transactions at the end.
         self.client_with_validity(host_letters, Duration::from_secs(3_600))
     }
 
-    /// A client whose transactions are valid for this long.
+    /// Connects a client to the given hosts. The client's transactions expire after `validity`.
     pub(crate) fn client_with_validity(&self, host_letters: &str, validity: Duration) -> Client {
         let endpoints = host_letters.chars().map(|host_letter| self.grpc(host_letter).to_owned());
         long_deadline_client(&Access::plain(endpoints)).validity(validity).connect().unwrap()
@@ -116,7 +116,8 @@ impl RunbookRunner {
         line.strip_prefix("seriatim ").unwrap().split(' ').map(str::to_owned).collect()
     }
 
-    /// Emulates a `curl` line of the runbook: waits for the content, and writes it to the file that the line names.
+    /// Emulates a runbook's `curl` command: polls the URL until it succeeds, and writes the body to the command's
+    /// output file.
     pub(crate) async fn download(&mut self, line: &str) {
         let line = self.localise_command('d', line).replace('\'', "");
         let (from, file) = line.strip_prefix("curl -fsS http://").unwrap().split_once(" >").unwrap();
@@ -167,9 +168,9 @@ impl RunbookRunner {
         with_timeout(tokio::task::spawn_blocking(move || command.output().unwrap())).await.unwrap()
     }
 
-    /// Runs a command that must succeed and does not depend on the machine. Returns its output.
+    /// Runs a runbook command on the default host, asserts that it succeeds, and returns its standard output.
     pub(crate) async fn run_ok(&mut self, line: &str) -> String {
-        // Among the commands that exit by themselves, only a restore depends on its host, which is d.
+        // Default to host `d`. The host matters only for `seriatim restore`, which the runbooks run there.
         self.run_ok_on('d', line).await
     }
 
@@ -193,7 +194,7 @@ impl RunbookRunner {
             if output.status.success() && is_expected(&printed) {
                 return Some(printed);
             }
-            // This output is shown if the test fails.
+            // Print the command's output whenever it changes, to help diagnose a test failure.
             if last.replace(Some(output.clone())).as_ref() != Some(&output) {
                 println!("repeating {line}:\n{printed}{}", stderr_text(&output));
             }
@@ -230,13 +231,13 @@ impl RunbookRunner {
         command
     }
 
-    /// Starts the first three nodes, on the machines a, b and c.
+    /// Starts the three initial nodes on hosts `a`, `b` and `c`, and waits until they are ready.
     pub(crate) async fn start_cluster(&self, extra_flags: &[&str]) -> [TestProcess; 3] {
         let [a, b, c] = [1, 2, 3].map(|node_id| self.spawn_initial_node(node_id, extra_flags));
         [a.ready().await, b.ready().await, c.ready().await]
     }
 
-    /// Starts one of the first three nodes again.
+    /// Restarts one of the three initial nodes, and waits until it is ready.
     pub(crate) async fn start_initial_node(&self, node_id: usize) -> TestProcess {
         self.spawn_initial_node(node_id, &[]).ready().await
     }
@@ -261,7 +262,7 @@ impl RunbookRunner {
         self.spawn(&format!("node-{node_id}"), arguments.into_iter().map(str::to_owned).collect())
     }
 
-    /// Waits until a machine's node is ready. Returns its status.
+    /// Waits until the node on a host is ready, and returns its status.
     pub(crate) async fn ready(&self, host_letter: char) -> Value {
         eventually(|| async { http_get(&self.hosts[&host_letter].http, "/health/ready") }).await;
         self.status(host_letter).await
@@ -273,7 +274,7 @@ impl RunbookRunner {
             .await
     }
 
-    /// Waits until the nodes of these machines are ready. Returns the leader's machine.
+    /// Waits until the nodes on the given hosts are ready and have a leader. Returns the leader's host.
     pub(crate) async fn wait_for_leader(&self, host_letters: &str) -> char {
         for host_letter in host_letters.chars() {
             self.ready(host_letter).await;
@@ -327,12 +328,13 @@ impl RunbookRunner {
     }
 }
 
-/// The title and the text of each `##` section of a page, and of the part before the first one.
+/// Splits a runbook at its `##` headings, and yields the title and text of each section, starting with the
+/// introduction.
 pub(crate) fn sections_of(runbook: &str) -> impl Iterator<Item = (&str, &str)> {
     runbook.split("\n## ").map(|section| section.split_once('\n').unwrap_or((section, "")))
 }
 
-/// The commands of a page: the lines between ```` ```sh ```` and ```` ``` ````.
+/// Returns a runbook's commands, which are the lines of its `sh` code blocks.
 pub(crate) fn commands_of(runbook: &str) -> Vec<&str> {
     let mut inside = false;
     let mut commands = Vec::new();

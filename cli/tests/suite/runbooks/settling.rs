@@ -1,4 +1,4 @@
-//! Clients that settle while a test changes the cluster.
+//! A background load that settles trades while a test restarts or upgrades the cluster.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -13,9 +13,9 @@ use super::clients::{eventually, key, with_timeout};
 use super::load::total_held;
 use super::pace::LoadThrottle;
 
-/// Number of pairs that settle concurrently. Each pair makes one settlement after another.
+/// The number of pairs of parties that trade concurrently. Each pair settles one trade at a time.
 pub(crate) const PAIRS: u8 = 4;
-/// Units of each asset that a pair starts with: more than it settles.
+/// The quantity of its own asset that each party starts with. It is large enough that no party runs out during a test.
 const ISSUED_UNITS: i128 = 1_000_000;
 
 /// The start and end times of one settlement, as seen by its client.
@@ -101,12 +101,12 @@ impl SettlementLoad {
         Self { stop, count, failures, throttle, pairs }
     }
 
-    /// Waits until more settlements have ended, successfully or not.
+    /// Waits until more settlements have finished, whether they succeeded or failed.
     pub(crate) async fn wait_for_progress(&self) {
         self.throttle.wait_for_progress(20, || self.count.load(Ordering::Relaxed)).await;
     }
 
-    /// Waits until no settlement has finished for a period in which many normally would.
+    /// Waits until the load stalls, which means that no settlement finishes during more than 50 consecutive polls.
     pub(crate) async fn wait_for_stall(&self) {
         let count = || self.count.load(Ordering::Relaxed);
         let (mut last, mut idle_polls) = (count(), 0);
@@ -119,7 +119,7 @@ impl SettlementLoad {
         .await;
     }
 
-    /// Stops the pairs. Returns the settlements of each pair, and the failures.
+    /// Stops the load. Returns the successful settlements of each pair of parties, and descriptions of the failures.
     pub(crate) async fn stop(self) -> (Vec<Vec<TimedSettlement>>, Vec<String>) {
         self.stop.store(true, Ordering::Relaxed);
         let results = with_timeout(join_all(self.pairs)).await;
@@ -135,7 +135,7 @@ pub(crate) fn longest_gap(settled: &[TimedSettlement]) -> Duration {
     ends.windows(2).map(|two| two[1] - two[0]).max().unwrap()
 }
 
-/// Checks that every settlement that a client saw committed happened exactly once.
+/// Asserts, from the parties' balances, that every acknowledged settlement was applied exactly once.
 pub(crate) async fn assert_settled_once(client: &Client, settled: &[Vec<TimedSettlement>]) {
     for (number, settled) in (0..PAIRS).zip(settled) {
         let (payer, seller) = (key(100 + number).party(), key(200 + number).party());

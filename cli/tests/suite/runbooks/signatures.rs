@@ -26,7 +26,7 @@ fn path(runner: &RunbookRunner, name: &str) -> String {
     runner.path(name).display().to_string()
 }
 
-/// Configures and starts a prover that follows these nodes. Returns its key, too.
+/// Registers and spawns a prover that follows `nodes`. Returns the process and its public key.
 async fn start_prover(runner: &RunbookRunner, nodes: &str) -> (TestProcess, String) {
     let (file, key) = key_file(runner, "prover.key").await;
     run_ok(&["admin", "add-prover", &key, "--endpoint", runner.grpc('a')]).await;

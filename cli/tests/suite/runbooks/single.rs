@@ -27,7 +27,7 @@ impl RunbookRunner {
         with_timeout(command.kill_on_drop(true).output()).await.unwrap()
     }
 
-    /// Like [`Self::try_exec`], for a command that must succeed. Returns the command's output.
+    /// Runs a command that is not in the runbook, asserts that it succeeds, and returns its standard output.
     pub(super) async fn exec_ok(&self, host_letter: char, line: &str) -> String {
         let output = self.try_exec(host_letter, line).await;
         assert!(output.status.success(), "{line}: {}", stderr_text(&output));
@@ -46,7 +46,8 @@ impl RunbookRunner {
         self.start_process(&format!("node-{host_letter}"), split_arguments(&line)).await
     }
 
-    /// Starts a ledger on machine `a`, and registers `prover.key`.
+    /// Starts a single-node ledger on host `a` that retains ten seconds of history, and registers `prover.key` as a
+    /// prover.
     pub(super) async fn start_pruning_ledger(&self) -> TestProcess {
         let node = self.start_single_node('a', "--id 1 --initialize").await;
         self.exec_ok('a', &format!("admin add-prover {}", self.exec_ok('a', "key prover.key").await)).await;
@@ -54,7 +55,8 @@ impl RunbookRunner {
         node
     }
 
-    /// Starts a prover with `prover.key` and an empty directory. `options` is empty, or begins with a space.
+    /// Spawns a prover with `prover.key` and an empty data directory. `options` holds extra flags, and must begin with
+    /// a space unless it is empty.
     pub(super) fn spawn_empty_prover(&self, host_letter: char, options: &str) -> TestProcess {
         let (directory, key, node, http) =
             (self.file("proving"), self.file("prover.key"), self.grpc(host_letter), &self.hosts[&'f'].http);
@@ -80,14 +82,15 @@ impl RunbookRunner {
     pub(super) async fn commit_until(&self, host_letter: char, condition: impl Fn(&Value) -> bool) -> Value {
         eventually(|| async {
             self.commit_expiring_transaction(host_letter).await;
-            // pruning follows log time, so more batches would not speed it up
+            // Pause between commits. Pruning depends on log time, so committing more batches would not speed it up.
             tokio::time::sleep(Duration::from_millis(200)).await;
             Some(self.status(host_letter).await).filter(&condition)
         })
         .await
     }
 
-    /// Waits until the number at a JSON pointer in the node's status has reached a batch.
+    /// Waits until a batch number in the node's status is at least `batch`. `pointer` is the JSON pointer of that
+    /// status field.
     pub(super) async fn wait_for_batch(&self, host_letter: char, pointer: &str, batch: u64) {
         eventually(|| async { self.status(host_letter).await.pointer(pointer)?.as_u64().filter(|it| *it >= batch) })
             .await;

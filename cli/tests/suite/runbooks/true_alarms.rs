@@ -1,4 +1,5 @@
-//! Tests the proof alarms runbook for a prover that is right: a validator that checks nothing gets a forged issue committed.
+//! Tests the proof alarms runbook for a genuine alarm: a faulty validator certifies a forged transaction, and the
+//! ledger commits it.
 
 use std::fs;
 
@@ -50,7 +51,7 @@ async fn a_ledger_that_committed_a_forged_transaction_is_restored_to_a_clean_aud
     runner.run_ok("seriatim verify ledger --to LAST-GOOD --endpoint a:7400,b:7400,c:7400").await;
     runner.run_ok("seriatim verify backup /backups/venue --until LAST-GOOD").await;
 
-    // the remedy for a false alarm does not hide a true one
+    // Replace the prover's key, as an operator would after a false alarm. The new prover must refute the batch too.
     proving.stop().await;
     let (new_file, new_key) = key_file(&runner, "successor.key").await;
     assert_succeeds(&runner, &format!("admin add-prover {new_key}")).await;

@@ -15,11 +15,12 @@ use super::runner::{LEDGER, RunbookRunner, commands_of, sections_of, stderr_text
 use crate::fixtures::process::TestProcess;
 
 const PAGE: &str = include_str!("../../../../docs/applications/trust.md");
-/// The sections with commands. One test runs the first three, and another runs the rest.
+/// The titles of the trust file guide's sections that contain commands. One test runs the first three sections, and
+/// another test runs the rest.
 const SECTIONS: &[&str] =
     &["Create a trust file", "Update the trust file", "Verify the ledger", "Verify a receipt", "Verify a proof"];
 
-/// Runs a command in the runner's directory, with node a as the default endpoint.
+/// Runs a command in the runner's directory, with the node on host `a` as the default endpoint.
 async fn run(runner: &RunbookRunner, line: &str) -> Output {
     let mut command = runner.command(line.split(' ').map(str::to_owned).collect());
     command.current_dir(runner.path("")).env("SERIATIM_ENDPOINTS", runner.grpc('a'));
@@ -66,7 +67,8 @@ async fn wait_until_attested(runner: &RunbookRunner, prover: &str) {
         .await;
 }
 
-/// Returns an address that proxies a single connection to node a, as if the node failed after its first response.
+/// Returns the address of a proxy that forwards only one connection to the node on host `a`. This simulates a node that
+/// fails after its first response.
 async fn failing_endpoint(runner: &RunbookRunner) -> String {
     let (listener, node) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), runner.grpc('a').to_owned());
     let address = listener.local_addr().unwrap().to_string();
@@ -198,7 +200,7 @@ async fn a_receipt_and_a_proof_verify_only_for_the_expected_payment() {
     for (_, text) in sections_of(PAGE).filter(|(title, _)| SECTIONS[3..].contains(title)) {
         let commands = commands_of(text);
         let [fetch, verify] = [commands[0], commands[1]].map(|line| runner.arguments('d', line).join(" "));
-        // a busy node may miss one round of signatures
+        // Fetch and verify again on failure, because a busy node's signature may be missing from one signed head.
         let printed = eventually(|| async {
             run_ok(&runner, &fetch).await;
             let output = run(&runner, &verify).await;
@@ -287,7 +289,7 @@ async fn a_restore_is_followed_once_the_governors_have_approved_it() {
     sign_and_submit(&runner, "appoint.txt").await;
     commit_sample_transaction(&runner.client("a")).await;
     run_ok(&runner, "admin backup backup").await;
-    // The restore undoes this change.
+    // Make a governance change after the backup, so that the restore undoes it.
     run_ok(&runner, "admin void-changes --prepare void.txt").await;
     sign_and_submit(&runner, "void.txt").await;
     commit_sample_transaction(&runner.client("a")).await;

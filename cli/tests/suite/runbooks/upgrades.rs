@@ -16,7 +16,7 @@ const RAISE_PROTOCOL_COMMAND: &str = "seriatim admin raise-protocol --endpoint a
 
 const NEWEST_PROTOCOL: u8 = Protocol::NEWEST.number();
 
-/// Waits until every node reports this active protocol version, and this newest version that it supports.
+/// Waits until every node reports `active` as its active protocol version and `newest` as its newest supported version.
 async fn wait_for_versions(runner: &RunbookRunner, active: u8, newest: u8) {
     for letter in "abc".chars() {
         eventually(|| async {
@@ -51,7 +51,8 @@ async fn a_cluster_is_upgraded_node_by_node_and_no_settlement_fails() {
     let mut runner = RunbookRunner::new(PAGE);
     runner.limit_protocol(Some("1"));
     let mut nodes = RollingCluster::start_all(&mut runner).await;
-    // validators and provers are upgraded before the nodes, and nothing can be certified without them
+    // Upgrade the validator and the prover before the nodes. Make that validator the only one, so that every commit
+    // depends on it.
     runner.limit_protocol(None);
     fs::create_dir(runner.path("keys")).unwrap();
     let (validator_file, validator_key) = key_file(&runner, "validator.key").await;

@@ -1,4 +1,5 @@
-//! The appointment of the first governors as one repeatable step, for `seriatim init --finish`.
+//! Appoints a ledger's first governors for `seriatim init --finish`. The operation is idempotent, so it can be rerun
+//! until the governors have signed.
 
 use std::path::Path;
 
@@ -12,14 +13,15 @@ use crate::cli::endpoints::Endpoints;
 /// The progress of appointing the first governors.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::cli) enum AppointmentStatus {
-    /// The change file needs `missing` more signatures. Governors confirm the fingerprint before they sign.
+    /// The file that appoints the governors needs `missing_count` more signatures. `fingerprint` is the short hash that
+    /// each governor checks before signing.
     AwaitingSignatures { missing: u16, fingerprint: String },
     /// The governors are appointed on the ledger.
     InEffect,
 }
 
-/// Writes the change file if there is none, and submits it once it has enough signatures. The caller has checked that every node
-/// can obtain the required certificates.
+/// Writes the change file that appoints the first governors, unless it exists, and submits the change once it has
+/// enough signatures. The caller must have checked that every node can obtain the required validator certificates.
 pub(in crate::cli) async fn appoint(
     endpoints: &Endpoints,
     status: &GovernanceStatus,
@@ -40,7 +42,7 @@ pub(in crate::cli) async fn appoint(
             return Err(file_error(path, reason));
         }
         Some(_) | None => {
-            // Write to a draft, so that a file with only the first of the two edits is never offered for signing.
+            // Build the change in a draft file and then rename it, so that governors never see a half-prepared change.
             let draft = path.with_extension("draft");
             seams::files::remove(&draft).map_err(|fault| file_error(&draft, fault))?;
             prepare(endpoints, &draft, true, SettingsEdit::AppointGovernors(governors.clone())).await?;

@@ -1,4 +1,5 @@
-//! The readable description in a change file: the change's effects, the resulting settings, and the signers.
+//! Generates the human-readable text that governors review before signing a configuration change: its effects, the
+//! resulting settings, and the signers.
 
 use std::time::{Duration, UNIX_EPOCH};
 

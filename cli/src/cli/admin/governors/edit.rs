@@ -1,4 +1,4 @@
-//! The edits that `admin` commands make to a governed change while it is being prepared.
+//! The edits that `admin` commands make to a configuration change that is being prepared for the governors to sign.
 
 use json::governance::format_retention;
 use ledger::Party;
@@ -9,7 +9,7 @@ use service::settings::MemberList;
 
 use super::refusal;
 
-/// The edit that one `admin` command contributes to a governed change.
+/// The edit that one `admin` command adds to a configuration change that governors will sign.
 #[derive(Debug, Clone)]
 pub(in crate::cli::admin) enum SettingsEdit {
     AppointGovernors(Quorum),
@@ -47,8 +47,8 @@ pub(in crate::cli::admin) enum SettingsEdit {
 }
 
 impl SettingsEdit {
-    /// Applies this edit to the change's resulting settings. Edits are idempotent. The caller must have fetched the
-    /// keys of the running nodes.
+    /// Applies this edit to the settings that `change` proposes. Edits are idempotent. The caller must already have
+    /// fetched the public keys of the running nodes.
     pub(super) fn apply(&self, change: &mut GovernedChange) -> Result<(), Problem> {
         let GovernedChange { before, after, .. } = change;
         match self {
@@ -116,7 +116,8 @@ pub(super) fn admit_node(
     if node == 0 {
         return Err(refusal("node ids start at 1"));
     }
-    // A restored node may reuse the key of a lost node.
+    // Refuse a key that another node already uses, except in a restore, where the restored node may reuse a lost node's
+    // key.
     let is_restore = before.incarnation != after.incarnation;
     if let Some((other, _)) = before.voters.iter().find(|(other, used)| **other != node && **used == key && !is_restore)
     {
@@ -128,7 +129,8 @@ pub(super) fn admit_node(
         )));
     }
     let is_new = !before.voters.contains_key(&node);
-    // The node was recreated with a new key while the change was being prepared.
+    // If the change already lists this node with another key, remove that key from the validators. The node was
+    // recreated while the change was being prepared.
     if let Some(previous_key) = after.voters.insert(node, key).filter(|previous_key| *previous_key != key) {
         after.validators.keys.remove(&previous_key);
     }

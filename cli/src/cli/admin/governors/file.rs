@@ -19,10 +19,10 @@ use serde_json::json;
 use super::{description, risks};
 use crate::cli::text::CommandOutput;
 
-/// The first line of a change file, which ends with the format version. Governors' machines are rarely upgraded, so any
-/// change to the wording needs a new version.
+/// The first line of a change file, which includes the format version. Any change to the file's wording needs a new
+/// version, because governors verify the wording with binaries that are rarely upgraded.
 const BEGIN_MARKER: &str = "-----BEGIN-SERIATIM-CHANGE-1-----";
-/// The first line of a version 2 file. Version 2 adds the wording for private ledgers, and is used only for those
+/// The first line of a version 2 change file. This version adds text about ledger privacy, and is used only for private
 /// ledgers.
 const PRIVATE_BEGIN_MARKER: &str = "-----BEGIN-SERIATIM-CHANGE-2-----";
 const BEGIN_MARKER_PREFIX: &str = "-----BEGIN-SERIATIM-CHANGE-";
@@ -32,11 +32,12 @@ const END_MARKER: &str = "-----END-SERIATIM-CHANGE-----";
 const LINE_BYTES: usize = 32;
 /// The maximum size of a change file, which is several times that of the largest change in UTF-16.
 const FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
-/// The number of words that an error quotes from a mismatched description.
+/// The number of words that an error message quotes when a change file's readable text does not match its signed data.
 const QUOTED_WORDS: usize = 6;
 const QUOTED_CHARACTERS_MAX: usize = 160;
 
-/// A change file whose description, structure and existing signatures have been verified.
+/// A parsed file that holds a configuration change for governors to sign. Its readable text, structure and existing
+/// signatures have been verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ChangeFile {
     /// The ledger's name. The signed change contains only the hash of the name.
@@ -77,8 +78,8 @@ impl ChangeFile {
         format!("Ledger: {}\n{}", percent_encode(&self.ledger), description::describe_change(&self.signed))
     }
 
-    /// Parses and verifies a change file. Errors never quote a file of another kind, because that file may be a private
-    /// key.
+    /// Parses and verifies a change file. If the text is not a change file, the error does not quote it, because it may
+    /// be a private key.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let tokens = split_words(text);
         let Some(begin) = tokens.iter().position(|(_, word)| word.starts_with(BEGIN_MARKER_PREFIX)) else {

@@ -1,5 +1,5 @@
-//! Queries running nodes for the settings, their keys and their available validators before a change is prepared or
-//! submitted.
+//! Queries running nodes before a configuration change is prepared or submitted. The queries return the ledger's
+//! settings, the nodes' keys, and the validators that each node can reach.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,7 +19,8 @@ use crate::cli::endpoints::{Endpoints, LedgerConnection, request_node};
 /// How long a newly started node may take to respond.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The timeout for fetching a node's cluster information. A node that is being replaced may be frozen.
+/// The timeout for fetching a node's cluster information. It is short, because a node that is being replaced may be
+/// unresponsive.
 const INFO_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for a node to reach its `--validators`. This exceeds the node's pause between two connection
 /// attempts.
@@ -60,8 +61,7 @@ fn is_same_ledger(cluster: &Cluster, info: &wire::ClusterInfo) -> bool {
     info.cluster == cluster.identity.cluster.as_bytes().as_slice()
 }
 
-/// Fetches the public key of a node that is to be admitted from the node itself. If the node does not respond,
-/// `supplied_key` is used unchecked.
+/// Asks a joining node for its public key. If the node does not respond, `supplied_key` is used unchecked.
 pub(super) async fn fetch_node_key(
     endpoints: &Endpoints,
     cluster: &Cluster,
@@ -86,7 +86,8 @@ pub(super) async fn fetch_node_key(
             }
         }
         match (fetch_cluster_info(access, known_address).await, supplied_key) {
-            // The node that is being replaced may still be running at this address.
+            // Accept the supplied key unchecked, because the node that is being replaced may still be running at the
+            // new node's address.
             (Ok(info), Some(supplied_key)) if info.node != node && is_same_ledger(cluster, &info) => {
                 eprintln!(
                     "WARNING: --node-key could not be checked, because node {} is running at {known_address}",
@@ -132,8 +133,8 @@ pub(super) async fn fetch_node_key(
     }
 }
 
-/// Returns the key of the new node at `address`. A node without peers is the only signer of its head, which proves that
-/// it holds the key.
+/// Returns the public key of the new node at `address`, taken from the signature on the node's head. A new node has no
+/// peers, so the only signature is its own, and proves that it holds the key.
 async fn fetch_head_signer(access: &Access, address: &str) -> Result<Party, Problem> {
     let request = wire::GetHeadRequest { consistency: Some(Consistency::Local.into()) };
     let response =
@@ -189,7 +190,8 @@ fn shortfall_message(node: u64, available: usize, required: u16) -> String {
     )
 }
 
-/// Refuses a change that would create or increase a node's shortfall of validator certificates.
+/// Refuses a configuration change after which a node could not obtain the required number of validator certificates. An
+/// existing shortfall is tolerated if the change does not increase it.
 pub(super) async fn check_validator_availability(
     endpoints: &Endpoints,
     cluster: &Cluster,
@@ -236,8 +238,8 @@ pub(super) async fn check_validator_availability(
     }
 }
 
-/// If the change would increase a node's certificate shortfall, returns the number of certificates that the node could
-/// obtain afterwards.
+/// Returns how many validator certificates the node could obtain after `change`, but only if the change leaves the node
+/// further below the required number. Otherwise returns `None`.
 fn certificates_if_shortfall_grows(info: &wire::ClusterInfo, change: &GovernedChange) -> Option<usize> {
     let node_key = change.after.voters.get(&info.node)?;
     let available =
@@ -258,8 +260,8 @@ pub(in crate::cli::admin) fn certificate_warning(status: &wire::NodeStatus) -> O
         .then(|| shortfall_message(status.node, available, validators.required))
 }
 
-/// Checks that `require-certificates` would not stop a ledger without governors. Only warns if validators are
-/// configured but not running yet.
+/// Checks that enough validators are available for `seriatim admin require-certificates` on a ledger without governors,
+/// so that settlement does not stop. Validators that are configured but not yet running cause only a warning.
 pub(in crate::cli::admin) async fn check_required_certificates(
     endpoints: &Endpoints,
     required: u16,
@@ -272,7 +274,8 @@ pub(in crate::cli::admin) async fn check_required_certificates(
     let cluster = Cluster::try_from(&info)?;
     let node_key = cluster.members.iter().find(|member| member.node == info.node).and_then(|member| member.key);
     let available = count_available_validators(node_key.as_ref(), &set.known, &validators);
-    // If `required` exceeds the number of keys, the node itself refuses the request.
+    // Accept the request if enough validators are available or the threshold is not raised. A threshold above the
+    // number of validator keys is left for the node to refuse.
     if available >= usize::from(required)
         || u32::from(required) <= set.required
         || usize::from(required) > set.keys.len()

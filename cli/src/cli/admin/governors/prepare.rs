@@ -1,4 +1,5 @@
-//! `--prepare FILE`: writes a command's change into a file, or adds it to the unsigned change that is there.
+//! `--prepare FILE`: writes a configuration change to a file for the governors to sign. If the file already contains an
+//! unsigned change, the two are combined.
 
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -97,8 +98,8 @@ pub(in crate::cli::admin) async fn prepare(
     Ok(file.output(path))
 }
 
-/// Has a node validate the change, because only nodes know which node ids were used before. The change is submitted
-/// unsigned, so it cannot take effect, and the node reports a disallowed change before it checks signatures.
+/// Asks a node to validate the change, because only nodes know which node ids have been used. The change is submitted
+/// without signatures, so it cannot take effect. This works because a node validates the content before the signatures.
 async fn check_at_node(client: &Client, change: &GovernedChange) -> Result<(), Problem> {
     let not_allowed = ChangeFault::NotAllowed(String::new()).to_string();
     match client.submit_change(&change.clone().unsigned()).await {
@@ -107,14 +108,17 @@ async fn check_at_node(client: &Client, change: &GovernedChange) -> Result<(), P
     }
 }
 
-/// The wall-clock time, which trust files use to order changes across a restore.
+/// Returns the wall-clock time with which a prepared change is dated. Trust files use that time to order changes across
+/// a restore.
 fn now() -> LogTime {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     LogTime::from_unix_millis(saturating::millis(since_epoch))
 }
 
-/// Replaces the lost nodes with the restored node and the joining nodes. This is one step, because a change file must always
-/// leave enough validator keys, and the lost nodes may have been the only validators.
+/// Edits `change` to replace the lost cluster's nodes with the restored node and the `joining` nodes.
+///
+/// The old nodes are removed and the new nodes admitted in one step, because removing the old nodes alone could leave
+/// too few validator keys.
 async fn approve_restore(
     endpoints: &Endpoints,
     status: &GovernanceStatus,
@@ -149,7 +153,8 @@ async fn approve_restore(
     Ok(())
 }
 
-/// Refuses a change that the ledger would refuse or that is an obvious mistake, before any governor has to review it.
+/// Validates a prepared configuration change before the governors review it. Fails if the ledger would refuse the
+/// change, or if the change is an obvious mistake.
 fn validate_change(cluster: &Cluster, change: &GovernedChange, edit: &SettingsEdit) -> Result<(), Problem> {
     let GovernedChange { before, after, .. } = change;
     if !after.has_governors() {

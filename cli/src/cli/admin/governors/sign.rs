@@ -50,7 +50,7 @@ pub(in crate::cli::admin) fn sign(arguments: &SignArguments) -> Result<CommandOu
     if is_interactive {
         confirm(&file, &signer)?;
     }
-    // another governor may have signed the same file meanwhile
+    // Read the file again before adding the signature, because another governor may have signed it in the meantime.
     let signing = seams::files::edit(path, 0o666, |_| {
         let newest = ChangeFile::read(path).ok().filter(|newest| newest.signed.change == file.signed.change);
         file = newest.ok_or_else(|| {
@@ -68,8 +68,10 @@ pub(in crate::cli::admin) fn sign(arguments: &SignArguments) -> Result<CommandOu
     Ok(output)
 }
 
-/// Checks that `signer` is a governor before or after the change. For a restore, any other key only causes a warning:
-/// the backup may predate the newest governors, and trust files accept the restore only if those governors sign too.
+/// Checks that `signer` is a governor before or after the change.
+///
+/// If the change approves a restore, an unknown signer causes only a warning. The signer may be a governor appointed
+/// after the backup, whose signature clients' trust files require.
 pub(super) fn check_signer(change: &GovernedChange, signer: &Party) -> Result<(), Problem> {
     if [&change.before, &change.after].iter().any(|settings| settings.governors.keys.contains(signer)) {
         return Ok(());

@@ -17,8 +17,8 @@ use crate::cli::text::CommandOutput;
 
 const STOLEN_KEYS_LABEL: &str = "stolen keys that it takes to move others' funds";
 
-/// Builds the governance section of the status. The JSON has the fields `stolen_keys_needed`, `governance`,
-/// `fingerprint` and `membership_commands`.
+/// Builds the governance section of `seriatim admin status`. The JSON has the fields `stolen_keys_needed`,
+/// `governance`, `fingerprint` and `member_steps`.
 pub(in crate::cli::admin) async fn governance_report(endpoints: &Endpoints, node: &wire::NodeStatus) -> CommandOutput {
     let without_settings = |text: String, needed: Option<u16>| CommandOutput {
         text: format!("{STOLEN_KEYS_LABEL}: {text}"),
@@ -85,9 +85,11 @@ pub(super) fn report(status: &GovernanceStatus, members: &BTreeMap<u64, bool>) -
     }
 }
 
-/// Returns the commands that reconcile the membership with the voters that the governors approved. `members` maps each
-/// node id to whether the node votes. Removals come first, because a lost node still raises the required majority. They
-/// come last if they would leave fewer than the two voters needed to co-sign a new node's state.
+/// Returns the `admin` commands that make the cluster's membership match the voters that the governors approved.
+/// `members` maps each node id to whether the node votes.
+///
+/// Removals normally come first, because a lost node still raises the required majority. They come last if they would
+/// leave fewer than two voters, because two must co-sign a new node's state.
 pub(in crate::cli) fn membership_commands(settings: &GovernedSettings, members: &BTreeMap<u64, bool>) -> Vec<String> {
     if !settings.has_governors() {
         return Vec::new();

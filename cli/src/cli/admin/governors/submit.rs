@@ -38,8 +38,8 @@ pub(in crate::cli::admin) async fn submit(
         return Err(refusal(format!("{fault}{}", missing.collect::<String>())));
     }
     let LedgerView { client, status, cluster } = LedgerView::read(endpoints).await?;
-    // Check only a change that matches the current ledger. Otherwise, the node reports whether the change is stale or
-    // already applied.
+    // Check the validators only if the change applies to the ledger's current settings. Otherwise, let the node report
+    // whether the change is stale or already applied.
     if signed.change.check_binding(&status).is_ok() && !arguments.allow_stop {
         check_validator_availability(endpoints, &cluster, &signed.change).await?;
     }
@@ -53,7 +53,7 @@ pub(in crate::cli::admin) async fn submit(
         };
         endpoints.request(send).await?.message
     };
-    // The change is already applied, so a failure of this read is not an error.
+    // Read the new settings, and tolerate a failure, because the change has already been applied.
     let newest = client.governance(Consistency::Linearizable).await.map(|status| status.settings);
     let members = cluster.members.iter().map(|member| (member.node, member.voter)).collect();
     let steps = membership_commands(newest.as_ref().unwrap_or(&signed.change.after), &members);

@@ -1,4 +1,4 @@
-//! Tests of change files, their descriptions and settings edits. No cluster is needed.
+//! Tests governance change files, their human-readable text, and edits to the governed settings. No cluster is needed.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -66,8 +66,8 @@ fn sample_file() -> ChangeFile {
     ChangeFile { ledger: "venue".to_owned(), signed }
 }
 
-/// If this test fails, the changed wording needs a new format version, because governors may sign with binaries of any
-/// release.
+/// Any change to the wording of a governance change file needs a new format version, because governors may sign with
+/// binaries of any release.
 #[test]
 fn the_version_1_file_format_is_unchanged() {
     let stored = include_str!("change-1.txt");
@@ -223,8 +223,8 @@ fn only_changes_that_weaken_the_ledger_cause_warnings() {
             found.len() == expected.len() && found.iter().zip(expected).all(|(it, part)| it.contains(part));
         assert!(is_expected, "{edits:?}: {found:?}");
     }
-    // Shortening history also affects references that outlived their own retention period only because history was
-    // retained longer.
+    // Shortening history retention must also warn about repeated payments if references were retained beyond their own
+    // period only as part of that history.
     let mut change = change_with_edits(&[Edit::KeepHistory(Some(DAY_MS))]).unwrap();
     (change.before.keep_references_ms, change.after.keep_references_ms) = (Some(DAY_MS), Some(DAY_MS));
     assert!(risks::warnings(&change).concat().contains("PAID AGAIN"));

@@ -1,4 +1,4 @@
-//! One frame of `seriatim status --watch`, as text and as JSON.
+//! Renders one screen update of `seriatim status --watch`, as text or as JSON.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -7,7 +7,8 @@ use serde_json::Value;
 use super::desk_client::DeskClient;
 use super::plan::{DayPlan, FIRMS, Holding, format_amount};
 
-/// Reconciles every firm's balances and statement. Returns the total number of movements, and the discrepancies.
+/// Reconciles every firm's balances and account statement. Returns the total number of statement entries, and the
+/// discrepancies.
 pub(super) async fn reconcile(desk: &DeskClient, plan: &DayPlan) -> anyhow::Result<(usize, Vec<String>)> {
     let (instructions, mut problems) = (all_instructions(desk).await?, Vec::new());
     let mut changes: Vec<(Holding, i128)> = plan.funding_amounts(false).chain(plan.funding_amounts(true)).collect();

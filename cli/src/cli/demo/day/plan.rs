@@ -15,7 +15,7 @@ pub(super) const ASSETS: [(&str, &str, u8); 4] = [
     ("BOND35", "3 % bond 2035", 0),
     ("SHARE", "Example share", 0),
 ];
-/// The number of firms, at the end of `FIRMS`, that receive no funds at noon.
+/// The number of demo firms that receive no additional funds at noon. They are the last entries of `FIRMS`.
 const UNDERFUNDED_FIRMS: usize = 2;
 /// The largest cash difference, in cents, at which the two sides of a trade still match.
 const MATCHING_TOLERANCE_CENTS: i128 = 2_500;
@@ -27,7 +27,7 @@ pub(super) type Holding = (usize, usize);
 /// A special case that affects the matching or settlement of a trade.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SpecialCase {
-    /// The buyer's cash amount is lower than the seller's by this many cents.
+    /// The buyer states a lower cash amount than the seller. The value is the difference in cents.
     CashDiffers(i128),
     DueLater,
     SellerHolds,
@@ -41,7 +41,7 @@ pub(super) struct PlannedTrade {
     seller: usize,
     security: usize,
     quantity: i128,
-    /// The seller's amount, in cents.
+    /// The trade's cash amount in cents, as stated in the seller's instruction.
     cash: i128,
     special_case: Option<SpecialCase>,
 }
@@ -69,7 +69,7 @@ impl PlannedTrade {
 #[derive(Debug)]
 pub(super) struct DayPlan {
     pub(super) trades: Vec<PlannedTrade>,
-    /// The net amount of each asset that each firm needs in order to settle all trades that can settle today.
+    /// The net amount of each asset that each firm needs to settle all of the day's eligible trades.
     shortfalls: BTreeMap<Holding, i128>,
 }
 
@@ -85,13 +85,14 @@ impl DayPlan {
         Self { trades, shortfalls }
     }
 
-    /// The amounts that the firms receive at noon if `is_noon`, and otherwise in the morning.
+    /// Returns the amount of each asset that each firm receives: the noon funding if `is_noon`, and otherwise the
+    /// morning funding.
     pub(super) fn funding_amounts(&self, is_noon: bool) -> impl Iterator<Item = (Holding, i128)> {
         let share = move |(holding, shortfall): (&Holding, &i128)| match shortfall * 3 / 10 {
             morning if !is_noon => (*holding, morning),
             morning => (*holding, if holding.0 < FIRMS.len() - UNDERFUNDED_FIRMS { shortfall - morning } else { 0 }),
         };
-        // Split each amount into parts that are small enough to need no approval.
+        // Split each amount into instalments that do not exceed the desk's approval threshold.
         let parts = |(holding, quantity): (Holding, i128)| {
             let remaining =
                 std::iter::successors(Some(quantity), |remaining| Some(remaining - APPROVAL_THRESHOLD_CENTS));
@@ -114,8 +115,8 @@ impl DayPlan {
         self.funding_amounts(is_noon).enumerate().map(issue).collect()
     }
 
-    /// Builds the buyer's and the seller's instruction for every trade. Each seller's instruction comes some way after
-    /// the buyer's.
+    /// Builds the buyer's and the seller's instruction for every trade, in submission order. Each seller's instruction
+    /// is submitted 40 trades after the buyer's.
     pub(super) fn trade_instructions(&self, later_date: &str) -> Vec<Value> {
         let mut sides = Vec::new();
         for trade in &self.trades {

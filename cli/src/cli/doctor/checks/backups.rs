@@ -1,4 +1,5 @@
-//! The checks of the repository: whether it allows a restore and an audit from the first batch, and whether the offline key opens it.
+//! Checks that the backup repository supports a restore and a full audit, and that the offline copy of the backup key
+//! decrypts it.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -15,8 +16,8 @@ const START_BACKUP_REMEDY: &str =
     "start the backup container, pod or unit, or read its log (docs/runbooks/backup-and-restore.md)";
 const FIX_BACKUP_REMEDY: &str = "follow the remedy under `backup`";
 
-/// Selects the most relevant backup report. A running process is preferred, then the archive over other repositories,
-/// then the most recent backup.
+/// Selects the most relevant of the backup reports that the nodes hold. Reports are ranked by whether the backup
+/// process is running, then by whether its repository is the archive, and then by how recent the backup is.
 pub(super) fn backup_report(state: &ClusterState) -> Option<&wire::BackupReport> {
     state.statuses().filter_map(|status| status.backup.as_ref()).max_by_key(|report| {
         let is_archive = report.repository.as_ref().is_some_and(|repository| repository.is_archive);
@@ -86,7 +87,7 @@ pub(super) fn check_backup(evidence: &Evidence<'_>) -> Outcome {
 }
 
 /// Checks that the repository has a snapshot and every batch after it. `stored_batch` is the last batch that the backup
-/// process reported storing, and reveals a truncated log.
+/// process reported storing, so a log that ends earlier has been truncated.
 fn check_restore(contents: &wire::RepositoryReport, stored_batch: u64, outcome: &mut Outcome) {
     const SNAPSHOT_REMEDY: &str = "stop the backup process, take a snapshot with `seriatim backups run --once`, and start the process \
         again. Check that no lifecycle rule deletes objects (docs/runbooks/object-storage.md)";

@@ -1,4 +1,5 @@
-//! Compares the running ledger with `deployment.toml`. Other checks report protections and voters that are missing altogether.
+//! Compares the running ledger's settings with `deployment.toml`. Missing voters and disabled safeguards, such as
+//! governors, are left to other checks.
 
 use std::time::Duration;
 

@@ -47,7 +47,8 @@ pub(super) fn check_attestation(state: &ClusterState) -> Outcome {
             START_PROVERS_REMEDY,
         );
     }
-    // Open gaps are reported separately, through the nodes' `proof_gap` health condition.
+    // Check that the ledger tracks unproved batches (proof gaps), and list the gaps that the operator has acknowledged.
+    // Other gaps are reported through the nodes' `proof_gap` health condition.
     match newest.and_then(|status| status.coverage.as_ref()).filter(|coverage| coverage.is_tracked) {
         None => outcome.add_finding(
             "gaps in the proofs cannot be detected before protocol 12",

@@ -1,6 +1,7 @@
-//! `seriatim verify ledger --archive`, and the file from which such an audit resumes.
+//! `seriatim verify ledger --archive`: audits a ledger from its archive, and saves a progress file from which the audit
+//! can resume.
 //!
-//! The file has a version line, the [`SavedAudit`], its BLAKE3 hash, and a checkpoint of the replay.
+//! The progress file contains a version line, the [`SavedAudit`], its BLAKE3 hash, and a checkpoint of the replay.
 
 use std::fs::File;
 use std::io::{BufReader, Read, Write};
@@ -22,7 +23,8 @@ use crate::cli::backups::{ArchiveSource, archive_error};
 use crate::cli::evidence::read_checkpoint;
 
 const MAGIC: [u8; 17] = *b"seriatim audit 1\n";
-/// The shortest time between two saves. A slow save lengthens it, so that saving takes at most a tenth of the time.
+/// The minimum interval between saves of the audit's progress file. The interval grows after a slow save, so that
+/// saving takes at most a tenth of the audit's time.
 const SAVE_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
@@ -44,11 +46,12 @@ pub(super) struct SavedAudit {
     pub(super) progress: AuditProgress,
 }
 
-/// Details of an audit's use of the archive.
+/// The archive-related results of an audit: the number of archived batches, the point at which the audit resumed, and
+/// the recorded restores.
 #[derive(Debug)]
 pub(super) struct ArchiveFindings {
     pub(super) batches: u64,
-    /// The batch after which this run resumed.
+    /// The last batch that an earlier run had audited, if this audit resumed from a progress file.
     pub(super) resumed_after: Option<u64>,
     pub(super) restores: Vec<ArchivedRestore>,
 }
@@ -58,7 +61,8 @@ impl SavedAudit {
         Self { start_batch, provers: options.provers.clone(), provers_required: options.required, ..Self::default() }
     }
 
-    /// Fails if the saved audit trusted a prover that `options` does not, or required fewer provers.
+    /// Checks that the saved audit results can be reused under `options`. Fails if the saved audit trusted a prover
+    /// that is no longer trusted, or required fewer provers.
     pub(super) fn require_valid_for(&self, options: &AuditOptions) -> anyhow::Result<()> {
         ensure!(
             options.required <= self.provers_required && self.provers.iter().all(|key| options.provers.contains(key)),
@@ -73,7 +77,8 @@ impl SavedAudit {
 }
 
 impl ArchiveArguments {
-    /// The saved audit and its replay, if the file exists.
+    /// Loads the saved audit results and replay state from the progress file. Returns `None` if there is no progress
+    /// file.
     pub(super) fn load(&self, cluster: ClusterId) -> anyhow::Result<Option<(SavedAudit, Replay)>> {
         let Some(path) = self.progress_file.as_ref().filter(|path| path.exists()) else { return Ok(None) };
         let read = || {
@@ -99,8 +104,8 @@ impl ArchiveArguments {
         let (last_batch, mut next_save_at) = (audit.last_batch, Instant::now());
         while audit.advance(&mut |record| on_record(record, last_batch)).await.map_err(with_advice)? {
             let is_due = Instant::now() >= next_save_at || audit.replay.frontier().batch == last_batch;
-            // Do not save progress past a problem. The problem may be resolved later, for example when a gap is closed,
-            // so the next run must check again.
+            // Stop saving progress once the audit finds a problem, so that the next run checks those batches again. The
+            // problem may be resolved by then, for example if missing proofs arrive.
             let acknowledged = super::summary::gaps_acknowledged_by(&audit.progress.changes);
             let is_attested =
                 saved.provers.is_empty() || audit.progress.unattested.difference(&acknowledged).is_empty();

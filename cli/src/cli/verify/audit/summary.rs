@@ -36,7 +36,7 @@ pub(super) struct CoverageFindings {
     pub(super) coverage: Coverage,
 }
 
-/// The gaps that these configuration changes acknowledge.
+/// Returns the batches that the given configuration changes acknowledge as unproved.
 pub(super) fn gaps_acknowledged_by(changes: &[BatchRecord]) -> BatchSet {
     let gap = |change| {
         let Setting::AcknowledgeGap { first_batch, last_batch } = Setting::of(&change)? else { return None };
@@ -99,15 +99,15 @@ impl AuditSummary {
         Self { trusted, update, options, start_batch, report, supplies, findings }
     }
 
-    /// The acknowledged gaps that the audit found, or that the nodes report.
+    /// Returns the batches that were acknowledged as unproved, according to either the replayed history or the nodes.
     fn acknowledged_gaps(&self) -> BatchSet {
         gaps_acknowledged_by(&self.report.changes)
             .intersection(&self.report.unattested)
             .union(&self.findings.coverage.acknowledged)
     }
 
-    /// Returns the restores recorded in the archive, followed by any other restores that governors approved, each as
-    /// text and as JSON.
+    /// Returns a text line and a JSON value for each restore of the ledger. Restores recorded in the archive come
+    /// first, followed by any others that governors approved.
     fn restores(&self) -> Vec<(String, Value)> {
         let recorded = self.findings.archive.as_ref().map_or(&[][..], |archive| &archive.restores);
         let approved = self
@@ -149,10 +149,12 @@ impl AuditSummary {
         let audit = &self.report.audit;
         let mut problems = audit.problems.clone();
         let needs_provers = !self.options.provers.is_empty() || self.options.required > 0;
-        // Only an acknowledgement found by the replay counts here, not one that a node merely reports.
+        // Report an unattested batch as a problem unless a replayed configuration change acknowledges it as unproved. A
+        // node's own claim of an acknowledgement is not trusted.
         let missing = self.report.unattested.difference(&gaps_acknowledged_by(&self.report.changes));
         if needs_provers && !missing.is_empty() {
-            // after another problem, this advice could lead the auditor to skip a disputed batch
+            // Add advice only if the audit found no other problem, because suggesting `--from` could lead the auditor
+            // to skip a disputed batch.
             let advice =
                 " (if earlier provers attested them, list every key with --prover-key, or start later with --from)";
             let advice =
@@ -169,15 +171,16 @@ impl AuditSummary {
         problems
     }
 
-    /// Returns the warnings: node faults that the audit worked around by using other nodes, and unproved verdicts that
-    /// do not fail this audit.
+    /// Returns the audit's warnings. They cover faulty nodes that the audit bypassed, and refuted or inconclusive
+    /// prover verdicts that do not fail this audit.
     pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
         let update_warnings = self.update.iter().flat_map(|update| update.warnings.iter().cloned());
         let unresolved = self.report.unresolved.iter().map(ToString::to_string);
         update_warnings.chain(self.report.lies.iter().map(ToString::to_string)).chain(unresolved)
     }
 
-    /// The share of transactions whose order was checked against clients' signatures, rounded down to basis points.
+    /// Returns the fraction of transactions whose real-time order was checked against a head that the client signed,
+    /// rounded down to four decimal places.
     fn client_ordered_share(&self) -> f64 {
         let scaled = u128::from(self.report.client_ordered_transactions) * 10_000;
         let points = scaled.checked_div(self.report.audit.transactions.into()).unwrap_or(0);

@@ -16,7 +16,8 @@ use crate::cli::explain::format_with_causes;
 use crate::cli::naming::NameFormatter;
 
 impl WalletSession {
-    /// Lists the party's unexpired allocations in `report`, and withdraws them on request. Fails if any withdrawal fails.
+    /// Adds the party's unexpired allocations to `report`, and withdraws them if the user requests it. Fails if any
+    /// withdrawal fails.
     pub(super) async fn review_allocations(&self, mut withdraws: bool, report: &mut Value) -> anyhow::Result<()> {
         const LIST_PROPOSALS_ADVICE: &str =
             "open proposals can still settle: list them with `seriatim wallet proposals`";
@@ -68,7 +69,8 @@ impl WalletSession {
         }
         self.keys.require_spend_quorum().context("nothing was withdrawn")?;
         let (account, mut failures) = (Account::open_for(&self.client, self.keys.signer()).await?, Vec::new());
-        // one transaction each, so that a proposal that has just settled does not block the others
+        // Withdraw each allocation in a separate transaction, so that a proposal that has just settled cannot make the
+        // other withdrawals fail.
         for (index, (output, allocation)) in open.into_iter().enumerate() {
             match withdraw(&account, output).await {
                 Ok(()) if self.json => report["allocations"][index]["withdrawn"] = true.into(),

@@ -29,7 +29,8 @@ pub(in crate::cli::wallet) enum PolicyCommand {
     Read(PolicyQuery),
     #[command(flatten)]
     Change(PolicyEdit),
-    /// List the party file's changes that a restore of the ledger has lost. With --yes, submit them again
+    /// List the policy changes in the party file that were lost in a restore of the ledger. With --yes, submit them
+    /// again
     Reapply(ReapplyArguments),
 }
 
@@ -94,7 +95,7 @@ pub(in crate::cli::wallet) enum PolicyEdit {
 }
 
 impl PolicyEdit {
-    /// The party, if the command names one.
+    /// Returns the subcommand's party argument, if one was given.
     pub(in crate::cli::wallet) fn party(&self) -> Option<&str> {
         match self {
             Self::Recover { party, .. } | Self::Complete { party, .. } | Self::Attach { party } => party.as_deref(),

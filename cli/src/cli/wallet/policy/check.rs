@@ -1,4 +1,4 @@
-//! Compares a party's policy on the ledger with the one that its owner last recorded.
+//! Compares a party's signing policy on the ledger with the policy recorded in its local party file.
 
 use anyhow::anyhow;
 use client::party_file::{PartyFile, PartyFileFault, policy_version};
@@ -7,7 +7,8 @@ use ledger::policy::{Policy, PolicyAction};
 
 use super::super::keyring::{KeyFiles, effective_policy, load_party_file};
 
-/// The exit codes of `policy check`. Errors have code 1, and usage errors code 2.
+/// The exit code of `policy check` when a recovery is pending. Codes 1 and 2 are reserved for failures and usage
+/// errors.
 pub(super) const EXIT_RECOVERY_PENDING: u8 = 3;
 pub(super) const EXIT_UNEXPECTED_POLICY: u8 = 4;
 
@@ -22,7 +23,8 @@ pub(super) async fn find_policy_mismatch(
     let (files, party) = (files.as_ref().map_err(|fault| anyhow!("{fault:#}"))?, status.party);
     let is_for_ledger = |file: &PartyFile| file.ledger.is_none_or(|ledger| ledger == status.head.cluster);
     let record = if files.party().is_ok_and(|wallet_party| wallet_party == party) {
-        // a founding key without a party file for this ledger expects no policy
+        // If the wallet has only a founding key and no party file for this ledger, expect the party to have no signing
+        // policy.
         let stored =
             files.stored_party_file.clone().filter(|(_, file)| is_for_ledger(file) || !files.is_founding_key());
         Some(stored.map_or_else(|| PartyFile::new(party), |(_, file)| file))

@@ -1,4 +1,4 @@
-//! Builds a policy from command-line options, and finds the risks of a change.
+//! Builds a signing policy from command-line options, and produces warnings about risky policy changes.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -17,7 +17,7 @@ use super::show::duration_text;
 const SHORT_RECOVERY_DELAY_MS: u64 = 24 * 3_600_000;
 
 impl RoleOptions {
-    /// The policy with these options applied, and the private keys that the options name.
+    /// Applies these options to `policy`. Returns the new policy and any private keys that the options refer to.
     pub(super) async fn apply(&self, mut policy: Policy) -> anyhow::Result<(Policy, Vec<AvailableKey>)> {
         let mut private_keys = Vec::new();
         set_quorum(&mut policy.spend, "spend", &self.spend, self.spend_threshold, &mut private_keys).await?;
@@ -54,7 +54,8 @@ async fn set_quorum(
         None if keys.len() > 1 => {
             bail!("there are several {role} keys: set how many must sign with --{role}-threshold")
         }
-        // one key must not replace a quorum by mistake
+        // Require an explicit threshold before replacing a multi-signature quorum with a single key, in case that is a
+        // mistake.
         None => ensure!(
             keys.is_empty() || quorum.threshold == 1,
             "{} {role} keys must sign, but --{role} replaces them all with one: repeat --{role} for every key, or add \
@@ -103,7 +104,7 @@ pub(super) async fn resolve_key(text: &str, private_keys: &mut Vec<AvailableKey>
     Ok(key.public_key())
 }
 
-/// Returns warnings for the signers of a change to the `old` policy.
+/// Returns warnings about the risks of applying `change` to the `old` policy, for display to the signers.
 pub(in crate::cli::wallet) fn change_risks(old: &Policy, change: &PolicyChange) -> Vec<String> {
     let Some(new) = change.action.policy() else { return Vec::new() };
     let mut risks = Vec::new();

@@ -15,7 +15,8 @@ use super::generated::generated_keys;
 use super::show::{action_text, status_json, status_text, warn_of_recovery};
 use super::submit;
 
-/// Resubmits or discards the policy changes that a restore lost. The changes are already signed, so no key is needed.
+/// Resubmits or discards the policy changes that were lost when the ledger was restored from a backup. The changes are
+/// already signed, so no key is needed.
 pub(in crate::cli::wallet) async fn reapply(
     client: &Client,
     files: KeyFiles,
@@ -57,7 +58,8 @@ pub(in crate::cli::wallet) async fn reapply(
         let _locked = PartyFile::lock(&path)?;
         let mut newest = PartyFile::load(&path)?;
         newest.discard_after(retained_count);
-        // the keys that are valid again must sign the next rotation
+        // Discarding the changes makes older keys valid again. Add those keys back to the party file, because they must
+        // sign the next rotation.
         let (policy, founding) = (newest.last_policy(), [files.path.clone(), path.with_extension("key")]);
         for key in generated_keys(&path).chain(founding.into_iter().filter_map(|file| AvailableKey::read(file).ok())) {
             if policy.may_read(&key.public_key()) {

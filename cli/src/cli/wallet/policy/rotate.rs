@@ -1,4 +1,4 @@
-//! `wallet rotate`: replaces one key in every role.
+//! `wallet rotate`: replaces one of a party's keys with a new key, in every role of the signing policy.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -13,7 +13,8 @@ use super::generated::{create_key, generated_keys};
 use super::roles::{is_public_key, resolve_key};
 use super::{ChangeSummary, RotateArguments};
 
-/// For this long after an interrupted rotation commits, a plain `rotate` counts as a retry of that rotation.
+/// If an interrupted key rotation committed within this number of milliseconds, running `wallet rotate` again counts as
+/// a retry instead of a new rotation.
 const RETRY_WINDOW_MS: u64 = 10 * 60_000;
 
 impl WalletSession {
@@ -31,7 +32,8 @@ impl WalletSession {
         };
         let (retired, records) = (self.keys.fetch_retired_keys().await?, self.keys.policy_records().await?);
         let is_replaced = retired.contains(&old) && !keys.contains(&old);
-        // An old copy of the party file must not turn a rotation into a repeat, which would leave a stolen key valid.
+        // Treat this run as a retry only if the unfinished rotation committed recently. Otherwise, a stale party file
+        // could cause a new rotation to be skipped, leaving a stolen key valid.
         let was_interrupted = !withdraws
             && old_key.is_none()
             && records.last().is_some_and(|last| {
@@ -51,7 +53,7 @@ impl WalletSession {
             key.public_key()
         };
         let new = match (&new_key, newest) {
-            // an earlier run has submitted this rotation
+            // Reuse the newest generated key, because an earlier run already submitted this rotation.
             (None, Some(newest)) if is_replaced || was_interrupted => add(newest),
             _ if !(keys.contains(&old) || (is_replaced && new_key.is_some())) => {
                 bail!("{old} is not in the party's policy: `seriatim wallet policy show` lists the keys")
@@ -64,7 +66,8 @@ impl WalletSession {
                  pass its URI with --new-key. To move the party out of the HSM, pass a file name instead"
                 )
             }
-            // after a theft, the key of an unfinished rotation may be stolen too
+            // With `--withdraw`, which suggests a key theft, do not reuse the key of an unfinished rotation, because it
+            // may be stolen too.
             (None, _) => add(self.next_key("", !withdraws, build_change).await?),
             (Some(text), _)
                 if is_public_key(text) || pkcs11_source(text.as_ref()).is_some() || Path::new(text).exists() =>
@@ -99,7 +102,7 @@ impl WalletSession {
         if self.may_prompt {
             ensure!(spawn_blocking(|| confirm("a new key")).await??, "nothing was changed: correct --new-key");
         }
-        // a concurrent run may have created the file
+        // If the key file cannot be created, try to read it, because a concurrent run may have created it first.
         create_key(path.into()).or_else(|fault| AvailableKey::read(path.into()).or(Err(fault)))
     }
 
@@ -109,7 +112,8 @@ impl WalletSession {
         let policy = self.keys.policy();
         let mut keys = self.keys.keys_matching(|key| policy.may_read(key));
         keys.retain(|key| self.keys.is_listed(key));
-        // a key that cannot be opened may be the one that was meant
+        // Choose a default key only if all keys could be opened, or if it is the policy's only spend key. Otherwise,
+        // the user may have meant a key that could not be opened.
         let is_certain = self.keys.unavailable_reasons.is_empty()
             || keys.iter().any(|key| policy.spend.keys == [key.public_key()].into());
         match keys.as_slice() {

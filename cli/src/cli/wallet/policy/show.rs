@@ -1,4 +1,4 @@
-//! `wallet policy show` and `check`, and the text and JSON of policies.
+//! `wallet policy show` and `wallet policy check`, and the formatting of signing policies as text and JSON.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -13,7 +13,8 @@ use super::super::keyring::KeyFiles;
 use super::arguments::PolicyQuery;
 use super::check;
 
-/// Runs a query. The wallet's files are required only if the query names no party.
+/// Runs `wallet policy show` or `wallet policy check`. The wallet's key files are required only if no party argument is
+/// given.
 pub(in crate::cli::wallet) async fn query(
     client: &Client,
     book: &AddressBook,

@@ -23,7 +23,7 @@ use crate::cli::naming::NameFormatter;
 use crate::cli::text::CommandOutput;
 
 impl SigningRequest {
-    /// The request's content, its signatures and the next step.
+    /// Formats the signing request for review: its effects, its signatures, and the command to run next.
     pub(in crate::cli::wallet) fn describe(&self, review: &ReviewContext, path: &Path) -> CommandOutput {
         let formatter = EffectFormatter(
             NameFormatter::with_book(&review.book)

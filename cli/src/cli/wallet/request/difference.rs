@@ -1,4 +1,4 @@
-//! The difference between two policies, for the officers who approve a change.
+//! Formats the difference between two signing policies, for review by the signers of a policy change.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

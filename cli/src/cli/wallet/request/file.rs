@@ -1,6 +1,7 @@
 //! A signing request: an operation of one party, and the signatures collected for it.
 //!
-//! Everything that a signer is shown is signed with the request, except the descriptions of assets, which nodes have signed.
+//! The request's signatures cover everything that is shown to a signer, except the asset descriptions (names and
+//! decimals), which are signed by nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -22,21 +23,23 @@ use ledger::{AssetType, AtomicGroupId, Body, ClusterId, Intent, Limits, Party, S
 use super::super::armor::{self, REQUEST};
 use super::super::keyring::AvailableKey;
 
-/// Format 2 appends the descriptions of assets. A request without any is written in format 1.
+/// The newest version of the request file format. Version 2 adds asset descriptions; a request without them is written
+/// as version 1.
 const VERSION: u8 = 2;
-/// The fingerprint length, which is long enough that the preparer of a request cannot find a collision.
+/// The length of a signing request's fingerprint, in bytes. It is long enough to prevent the preparer from finding a
+/// collision.
 const FINGERPRINT_BYTES: usize = 20;
 
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(in crate::cli::wallet) struct SigningRequest {
-    /// The ledger's name. Its hash is signed.
+    /// The ledger's name. The signatures cover its hash.
     pub(super) ledger: String,
     pub(in crate::cli::wallet) party: Party,
-    /// The id of the previous policy, and the current policy. Together they determine the current policy id, which is
-    /// signed.
+    /// The party's signing policy, if any, paired with the id of the previous policy. Both are needed to compute the
+    /// policy id that the signatures cover.
     policy: Option<(Option<PolicyId>, Policy)>,
     pub(super) operation: RequestedOperation,
-    /// One signature for each of [`Self::messages`].
+    /// The signatures collected so far, by key. Each key provides one signature per message in [`Self::messages`].
     signatures: BTreeMap<PublicKey, Vec<Signature>>,
     #[borsh(skip)]
     pub(super) descriptions: Vec<SignedDescription>,
@@ -47,9 +50,9 @@ pub(in crate::cli::wallet) enum RequestedOperation {
     Policy(Box<PolicyChange>),
     /// One transaction, or an atomic group.
     Transactions(Vec<Body>),
-    /// The first signature of a swap, with the text of the offer file.
+    /// Countersigning a swap offer. Contains the swap transaction and the text of the offer file.
     Countersign(Box<Body>, String),
-    /// The last signature of a swap, with the text of the acceptance file.
+    /// Completing a swap as the offering party. Contains the swap transaction and the text of the acceptance file.
     Swap(Box<Body>, String),
 }
 
@@ -61,7 +64,7 @@ pub(super) struct MissingSignatures {
 }
 
 impl SigningRequest {
-    /// An unsigned request under the party's current policy.
+    /// Creates an unsigned signing request for the party's current signing policy.
     pub(in crate::cli::wallet) async fn new(
         client: &Client,
         status: &PolicyStatus,
@@ -115,7 +118,8 @@ impl SigningRequest {
         assets
     }
 
-    /// Creates the file, or merges with the same request in it. Never replaces other content, or a concurrent signature.
+    /// Writes the request to `path`, merging in any signatures that the file already has for the same request. Fails if
+    /// the file contains anything else.
     pub(super) fn write(&mut self, path: &Path) -> anyhow::Result<()> {
         ensure!(path.is_file() || !path.exists(), "{} is not a regular file: choose another file", path.display());
         let written = seams::files::edit(path, 0o666, |old| {
@@ -198,7 +202,7 @@ impl SigningRequest {
         self.bodies().iter().map(message).collect()
     }
 
-    /// Identifies the signed content, for officers to compare over another channel.
+    /// Returns a short hash of the signed content, which signers can compare out of band.
     pub(super) fn fingerprint(&self) -> String {
         let hash = tagged_hash(b"seriatim request", &[self.party.as_bytes(), self.messages().as_flattened()]);
         hash[..FINGERPRINT_BYTES].chunks(2).map(hex::encode).collect::<Vec<_>>().join("-")
@@ -243,7 +247,7 @@ impl SigningRequest {
         missing.filter(|missing| missing.count > 0).collect()
     }
 
-    /// Fails if signatures are missing, and names them.
+    /// Returns an error that lists the missing signatures, unless the request is fully signed.
     pub(in crate::cli::wallet) fn require_complete(&self) -> anyhow::Result<()> {
         let describe = |MissingSignatures { role, count, eligible_keys }| {
             let keys: Vec<_> = eligible_keys.iter().map(ToString::to_string).collect();
@@ -257,7 +261,8 @@ impl SigningRequest {
     /// Signs with every eligible key file, and with HSM keys only while their signatures are still needed. Returns the
     /// signing errors.
     pub(in crate::cli::wallet) async fn sign_with(&mut self, mut keys: Vec<AvailableKey>) -> Vec<Error> {
-        // every new key must sign, and may complete another quorum
+        // Sign with new keys before current keys. Every new key must sign anyway, and its signature may also complete
+        // another quorum.
         let (current_keys, mut faults) = (self.policy().keys(), Vec::new());
         keys.sort_by_key(|key| (key.source.is_in_hsm(), current_keys.contains(&key.public_key())));
         for key in keys {
@@ -291,7 +296,7 @@ impl SigningRequest {
         Some(signed)
     }
 
-    /// Adds the collected signatures to the request's transaction with this index.
+    /// Adds the collected signatures to `prepared`, which is the request's transaction at index `member`.
     pub(in crate::cli::wallet) fn authorize(
         &self,
         member: usize,

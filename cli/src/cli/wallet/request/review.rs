@@ -1,5 +1,5 @@
-//! The independent information against which a signer reviews a request: local names, the time, trusted node keys, and
-//! the ledger if it is reachable.
+//! Gathers the information that a signer needs to check a signing request independently: local names, the current time,
+//! trusted node keys, and the ledger's state if it is reachable.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ use super::super::key_names;
 use super::super::keyring::{AvailableKey, KeyFiles};
 use super::SigningRequest;
 
-/// How long a review waits for the ledger before it continues offline.
+/// How long to wait for the ledger before reviewing a signing request offline.
 const LEDGER_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, clap::Args)]
@@ -82,7 +82,8 @@ impl ReviewArguments {
     }
 }
 
-/// Whether the request is outdated, and whether its descriptions are the ledger's. `None` if the nodes serve another ledger.
+/// Compares the signing request with the ledger. Returns whether the party's policy has changed and whether the asset
+/// descriptions match, or `None` if the nodes serve a different ledger.
 async fn compare_with_ledger(client: &Client, request: &SigningRequest) -> Result<Option<(bool, bool)>, Problem> {
     if client.cluster().await?.name != request.ledger {
         return Ok(None);
@@ -108,7 +109,7 @@ impl ReviewContext {
         })
     }
 
-    /// Names this wallet's own keys after their files or labels.
+    /// Uses the file path or HSM label of each wallet key as its display name, unless the key already has a name.
     pub(super) fn name_wallet_keys(&mut self, keys: &[AvailableKey]) {
         for key in keys {
             let location = key.source.to_string();
@@ -118,7 +119,7 @@ impl ReviewContext {
         }
     }
 
-    /// The key, followed by its local name.
+    /// Formats a public key, followed by its local name in parentheses.
     pub(super) fn format_key(&self, key: &PublicKey) -> String {
         let party =
             if let PublicKey::Ed25519(bytes) = key { self.book.name_of(&Party::from_bytes(*bytes)) } else { None };

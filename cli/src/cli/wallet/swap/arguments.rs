@@ -1,4 +1,4 @@
-//! The command line of a swap in one transaction.
+//! Command-line arguments for single-transaction swaps.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -74,8 +74,8 @@ pub(in crate::cli::wallet) struct CountersignArguments {
 #[derive(Debug, Args)]
 pub(in crate::cli::wallet) struct ExpectOption {
     /// Sign only if the swap has this counterparty and these amounts to pay and receive. Without this option, `submit`
-    /// signs the swap that this party offered, and `countersign` asks for confirmation in a terminal and otherwise only
-    /// shows the offer
+    /// signs the swap that this party offered. `countersign` then asks for confirmation in a terminal, and otherwise
+    /// only shows the offer
     #[arg(long, num_args = 5, action = clap::ArgAction::Set, value_names = ["WITH", "PAY", "PAY_ASSET", "RECEIVE", "RECEIVE_ASSET"])]
     pub(super) expect: Vec<String>,
 }

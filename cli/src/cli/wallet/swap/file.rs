@@ -16,16 +16,17 @@ use ledger::{Note, Party, SettlementReference};
 
 use super::super::armor::{self, ACCEPTANCE, OFFER};
 
-/// The version of a file whose offer is signed by a founding key.
+/// The file format version for offers signed by the party's founding key.
 const FOUNDING_VERSION: u8 = 1;
-/// The version of a file whose offer is signed by the keys of a policy.
+/// The file format version for offers signed by the keys of a signing policy.
 const POLICY_VERSION: u8 = 2;
 
-/// An offer with valid signatures. Whether the keys currently sign for its party must be checked against the ledger.
+/// A swap offer with valid signatures. The caller must still check on the ledger that the signing keys are the offering
+/// party's current keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct SignedOffer {
     pub(super) offer: SwapOffer,
-    /// Signatures of [`Self::message`].
+    /// The offering party's signatures over the message that [`Self::message`] returns.
     pub(super) signature: Authorization,
 }
 
@@ -37,7 +38,8 @@ pub(super) struct AcceptedOffer {
 }
 
 impl SignedOffer {
-    /// The message that the offering party signs, under its policy if it has one.
+    /// Returns the message that the offering party signs. The message covers the offer and the party's policy id, if
+    /// any.
     pub(super) fn message(offer: &SwapOffer, policy: Option<PolicyId>) -> [u8; 48] {
         let (tag, policy) = match policy {
             Some(policy) => (b"seriatim offer 2", canonical_bytes(&policy)),
@@ -62,7 +64,7 @@ impl SignedOffer {
         self.encode(OFFER, &())
     }
 
-    /// The text of a file in which `rest` follows the offer.
+    /// Encodes the signed offer, followed by `rest`, as ASCII-armoured text of the given `kind`.
     fn encode(&self, kind: &str, rest: &impl BorshSerialize) -> String {
         let offer = self.offer.encode();
         let (version, content) = match &self.signature {
@@ -118,7 +120,7 @@ impl AcceptedOffer {
         self.signed.encode(ACCEPTANCE, &self.acceptance.encode())
     }
 
-    /// The reference that a party has given the swap.
+    /// Returns the reference that `owner` attached to the swap, if any.
     pub(super) fn reference_of(&self, owner: &Party) -> Option<&SettlementReference> {
         self.acceptance.body().notes.iter().find_map(|note| match note {
             Note::Reference { party, reference, .. } if party == owner => Some(reference),

@@ -13,7 +13,7 @@ use serde_json::json;
 use super::super::history;
 use super::file::AcceptedOffer;
 
-/// `wallet outcome`. Only a swap that has settled counts as a success.
+/// Runs `wallet outcome`, which prints a swap's status. Returns a success exit code only if the swap has settled.
 pub(in crate::cli::wallet) async fn print(client: &Client, file: &Path, as_json: bool) -> anyhow::Result<ExitCode> {
     let AcceptedOffer { signed, acceptance } = AcceptedOffer::read(file)?;
     let parties = signed.offer.terms().parties();
@@ -61,8 +61,8 @@ pub(super) async fn print_if_final(
             Outcome::Refused { problem } | Outcome::Unknown { problem, .. } => Err(problem),
         },
     };
-    // Look up the terms last: another acceptance may have settled them, and terms are retained for longer than
-    // transactions.
+    // Finally, check whether the terms have settled. Another acceptance may have settled them, and the ledger retains
+    // terms for longer than transactions.
     if let Some(winner) = settling_transaction(client, terms).await? {
         return Ok(Some(print_settled(terms, &winner, as_json)));
     }
@@ -85,13 +85,13 @@ pub(super) async fn print_if_final(
     Ok(Some(ExitCode::FAILURE))
 }
 
-/// The transaction that has settled these terms.
+/// Returns the id of the transaction that settled `terms`, or `None` if they have not settled.
 pub(super) async fn settling_transaction(client: &Client, terms: &Terms) -> Result<Option<TransactionId>, Problem> {
     let status = client.terms_status(&terms.id(), Consistency::Linearizable).await?;
     Ok(if let TermsStatus::Settled(transaction) = status { Some(transaction) } else { None })
 }
 
-/// Prints that a swap had settled before this command.
+/// Reports that the swap had already settled before this command ran.
 pub(super) fn print_settled(terms: &Terms, transaction: &TransactionId, as_json: bool) -> ExitCode {
     if as_json {
         let (transaction, terms) = (transaction.to_string(), json::terms(terms));

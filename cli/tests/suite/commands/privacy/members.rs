@@ -19,7 +19,7 @@ fn client(venue: &Venue) -> Client {
     long_deadline_client(&venue.access(&venue.tls_files(None))).connect().unwrap()
 }
 
-/// Runs a command with the CA alone, or with a certificate.
+/// Runs a CLI command with a TLS client certificate for `role`, or without a client certificate if `role` is `None`.
 pub(super) async fn run_as_role(venue: &Venue, role: Option<Role>, arguments: &[&str]) -> Result<String, String> {
     let flags = launcher::tls_flags(&venue.tls_files(role));
     let flags: Vec<&str> = flags.iter().map(String::as_str).chain(["--endpoint", venue.address("endpoints")]).collect();
@@ -88,7 +88,8 @@ async fn running_clients_continue_when_their_ledger_becomes_private_and_outsider
         json!({ "action": "pay", "reference": "later", "party": "carol", "counterparty": "bank", "deliver": "1 BOND" });
     assert_eq!(venue.call_desk_as_admin("POST /v1/settlements", &paid)["status"], "settled");
 
-    // the outcome would tell Carol how much the account has
+    // A private ledger must refuse a jointly signed command, because its outcome would reveal the account's balance to
+    // Carol.
     let carol = venue.key("carol");
     let leg = |payer, receiver| Leg { payer, receiver, asset: usd, quantity: Quantity::new(9) };
     let terms =
@@ -123,7 +124,8 @@ async fn a_stream_closes_when_its_read_credential_expires_unless_the_client_rene
     assert!(contains(&response.body, b"has expired"), "{}", String::from_utf8_lossy(&response.body));
     assert_eq!(with_timeout(streams[0].next()).await.unwrap().unwrap_err().kind, ProblemKind::Unauthenticated);
 
-    // This payment commits between the end of the first stream and the start of the second.
+    // Commit a payment after the renewing client's stream has expired and before it reconnects. The client must still
+    // receive the event.
     let paid = json!({ "action": "pay", "reference": "between", "party": "carol", "counterparty": "bank", "deliver": "1 BOND" });
     venue.call_desk_as_admin("POST /v1/settlements", &paid);
     let batch = with_timeout(streams[1].next()).await.unwrap().unwrap();

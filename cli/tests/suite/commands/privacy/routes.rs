@@ -1,4 +1,5 @@
-//! Calls every row of `routes.txt` as every kind of caller, and compares that table with the routers.
+//! Tests access control by calling every route in `routes.txt` as every kind of caller, and checks that the file lists
+//! exactly the routes that the servers define.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -28,12 +29,12 @@ struct RouteRow {
     body: &'static str,
 }
 
-/// The response that a caller must get from a route. A canary is a recognisable piece of Alice's or Bob's private data.
+/// The response that a caller must get from a route, including whether it may contain Alice's or Bob's private data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ExpectedResponse {
     /// Status 401 or 403, with no private data in the body.
     Refused,
-    /// Status 401 or 403, on a screen that may contain data that the caller is allowed to see.
+    /// Status 401 or 403. The body may be a web UI page with private data that the caller is allowed to see.
     Forbidden,
     /// Any response that contains no private data.
     NoPrivateData,
@@ -57,7 +58,7 @@ const NODE_CALLERS: [(Option<Role>, Option<&str>, [ExpectedResponse; 6]); 11] = 
     (Some(Role::Desk), None, [Served, Refused, Refused, Refused, Refused, Refused]),
     (Some(Role::Validator), None, [Served, Refused, Refused, Refused, Refused, Refused]),
     (None, Some("carol"), [Served, NoPrivateData, Refused, Refused, Refused, Refused]),
-    // an issuer does not see who holds its asset afterwards
+    // The issuing bank must not see who holds its asset after issuance.
     (Some(Role::Desk), Some("bank"), [Served, NoPrivateData, Refused, Refused, Refused, Refused]),
     (None, Some("marked-alice"), [Served, PrivateData, Refused, Refused, Refused, Refused]),
     (Some(Role::Auditor), None, [Served, PrivateData, Permitted, Refused, Refused, Refused]),
@@ -67,8 +68,8 @@ const NODE_CALLERS: [(Option<Role>, Option<&str>, [ExpectedResponse; 6]); 11] = 
 ];
 
 const DESK_ACCESS: [&str; 4] = ["public", "own", "signed-in", "admin"];
-/// The callers of a desk: the token, and the expected response for each level in `DESK_ACCESS`. Callers that may act
-/// for Alice do not submit forms, because that would change the venue's state.
+/// The callers of a desk: the kind of token, and the expected response for each level in `DESK_ACCESS`. Callers that
+/// may act for Alice do not submit forms, because that would change the test data.
 const DESK_CALLERS: [(&str, [ExpectedResponse; 4]); 5] = [
     ("none", [Served, Refused, Refused, Refused]),
     ("confined to carol", [Served, NoPrivateData, NoPrivateData, Refused]),
@@ -88,7 +89,8 @@ fn rows() -> Vec<RouteRow> {
 }
 
 impl RouteRow {
-    /// The method with its path, and the body.
+    /// Returns the HTTP method and path, and the body, of this route's example request, with the placeholders filled
+    /// in.
     fn request(&self, venue: &Venue, token: &str) -> [String; 2] {
         let (method, path) = self.route.split_once(' ').unwrap();
         let text = |value: &serde_json::Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
@@ -108,8 +110,8 @@ impl RouteRow {
     }
 }
 
-/// Describes how a response differs from the expectation, if it does. The response may echo canaries that the request
-/// contains.
+/// Describes how a response differs from `expected`, if it does. `canaries` are private values that must not leak, but
+/// the response may echo any that the request contains.
 fn response_mismatch(
     expected: ExpectedResponse,
     canaries: &[Vec<u8>],
@@ -212,7 +214,8 @@ async fn on_a_private_ledger_every_route_shows_callers_only_their_own_data() {
     let faults = [check_node_and_prover_routes(&venue).await, check_desk_routes(&venue)].concat();
     assert!(faults.is_empty(), "{}", faults.join("\n"));
 
-    // The routes in the table have enabled debug logging, and a rejection includes amounts.
+    // Cause a rejection, whose details include amounts, to check that they do not leak into the logs. The route calls
+    // above have enabled debug logging.
     let unfunded_payment = json!({ "action": "pay", "reference": "MARK-PAID-2", "party": "marked-bob", "counterparty": "marked-alice", "deliver": "74567804.00 USD" });
     assert_ne!(
         venue.call_desk(&venue.administrators_token(), "POST /v1/settlements", &unfunded_payment.to_string()).status,
@@ -251,12 +254,12 @@ async fn on_an_open_ledger_a_scoped_token_sees_only_its_parties() {
     assert_counterparties_are_separated(&venue);
 }
 
-/// Pays Bob and `other` in one transaction. Returns the screen of the payment to Bob.
+/// Pays Bob and `other` in one transaction. Returns the web UI's HTML page for the payment to Bob.
 ///
 /// The test builds the transaction itself, because a desk's batches depend on timing.
 async fn screen_of_shared_payment(venue: &Venue, prefix: &str, other: &str) -> String {
     let client = long_deadline_client(&venue.access(&venue.tls_files(None))).connect().unwrap();
-    // the desk does not have the payer's key, so it cannot spend these funds first
+    // Use a payer whose key the desk does not have, so that the desk cannot spend these funds first.
     let (payer, bank) = (key(9), venue.key("bank"));
     commit(&client, &issue(&client, &bank, payer.party(), 500).await).await;
     let mut transaction = client.begin().await.unwrap();
@@ -272,7 +275,8 @@ async fn screen_of_shared_payment(venue: &Venue, prefix: &str, other: &str) -> S
     String::from_utf8(venue.call_desk(&venue.administrators_token(), &call, "").body).unwrap()
 }
 
-/// Alice pays Bob and the bank alternately, in one request. However the desk batches the payments, no transaction may pay both.
+/// Submits Alice's alternating payments to Bob and to the bank in one request, and asserts that the desk never pays
+/// both in the same transaction.
 fn assert_counterparties_are_separated(venue: &Venue) {
     let payments = ["marked-bob", "bank"].into_iter().cycle().take(40).enumerate().map(|(number, to)| {
         json!({ "action": "pay", "reference": format!("apart-{number}"), "party": "marked-alice", "counterparty": to, "deliver": "1.00 USD" })
@@ -286,7 +290,8 @@ fn assert_counterparties_are_separated(venue: &Venue) {
     assert!(transactions[0].is_disjoint(&transactions[1]), "{transactions:?}");
 }
 
-/// The methods and paths of all calls of `route` in a source file, whose paths begin with `prefix` unless they are probes.
+/// Extracts the HTTP method and path of every `.route(...)` call in `source`. Prepends `prefix` to every path except
+/// `/metrics`.
 fn routes_in(source: &str, prefix: &str) -> Vec<String> {
     let source = source.split("#[cfg(test)]").next().unwrap();
     let calls = source.split(".route(").skip(1).filter_map(|call| call.trim_start().strip_prefix('"')?.split_once('"'));

@@ -1,4 +1,4 @@
-//! Recovery from a false refutation on a private ledger.
+//! Tests recovery on a private ledger after a prover has wrongly reported a valid batch as invalid.
 
 use checker::Replay;
 use client::Key;

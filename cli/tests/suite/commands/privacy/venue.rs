@@ -1,4 +1,5 @@
-//! `seriatim dev` with a desk for Alice, Bob, Carol and a bank, on which Alice and Bob have traded.
+//! The fixture of the privacy tests: a `seriatim dev` cluster whose desk serves Alice, Bob, Carol and a bank. Alice and
+//! Bob have already traded.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -22,7 +23,7 @@ pub(super) const LAST_REFERENCE: &str = "THE-END";
 pub(super) struct Venue {
     pub(super) dev: TestProcess,
     pub(super) directory: tempfile::TempDir,
-    /// The desk's response to Alice's open proposal. The next field holds the response to her swap.
+    /// The desk's response to Alice's trade proposal, which is still open.
     pub(super) open_proposal: Value,
     pub(super) settled_swap: Value,
 }
@@ -125,7 +126,8 @@ impl Venue {
         serde_json::from_slice(&response.body).unwrap()
     }
 
-    /// Calls the desk with a token, unless that is empty.
+    /// Sends an HTTPS request to the desk with `token` as the bearer token, or without authentication if `token` is
+    /// empty.
     pub(super) fn call_desk(&self, token: &str, call: &str, body: &str) -> RawResponse {
         let mut headers =
             vec!["Sec-Fetch-Site: same-origin".to_owned(), format!("Origin: https://{}", self.address("desk"))];
@@ -164,7 +166,7 @@ pub(super) fn contains(bytes: &[u8], part: &[u8]) -> bool {
 }
 
 /// Sends an HTTPS request. `call` is a method and a path. An event stream is read up to the first data line that
-/// contains `stop_marker`.
+/// contains `stop_text`.
 pub(super) fn https_request(
     files: &TlsFiles,
     address: &str,
