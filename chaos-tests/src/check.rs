@@ -74,7 +74,8 @@ pub enum Property {
     Governors,
     /// Reads satisfy their requested consistency level.
     Reads,
-    /// Each register is linearizable, judged independently of the log that the nodes report.
+    /// Each register (a party with a single position) is linearizable. This check does not use the log that the nodes
+    /// report.
     Registers,
     /// Log time follows the majority of the nodes' clocks, however wrong a single clock is.
     LogTime,
@@ -84,7 +85,7 @@ pub enum Property {
     AtMostOnce,
     /// Funds move exactly as a firm instructed, in the order of its instructions.
     AsInstructed,
-    /// A response of a desk or the SDK is true at some point during the request.
+    /// Each response from a desk or the SDK was correct at some point while the request was in flight.
     CorrectResponses,
     /// A reader of events or lists receives each item exactly once, or is notified of a gap.
     Delivery,
@@ -92,22 +93,23 @@ pub enum Property {
     Balances,
     /// A party learns nothing of transactions that do not concern it.
     Privacy,
-    /// After the last fault, every outcome becomes known, and every node agrees and serves.
+    /// After the last fault, every outcome becomes known, and all nodes agree on the ledger's state and serve requests.
     Recovery,
     /// No process or task exits unless an injected fault caused the exit.
     NoUnexpectedExits,
-    /// While a fault leaves a healthy majority connected, every client commits within a bound.
+    /// During a fault that leaves a healthy majority connected, every client commits within a time limit.
     Availability,
     /// The run committed enough transactions for the other checks to be meaningful.
     Coverage,
 }
 
 impl Property {
-    /// The properties of desks and of applications on the settlement API. The swap workload checks the first three.
+    /// The properties that are checked for desks and for applications that use the settlement API. The swap workload
+    /// checks only the first three.
     pub const DESK_PROPERTIES: [Self; 5] =
         [Self::AtMostOnce, Self::AsInstructed, Self::CorrectResponses, Self::Delivery, Self::Balances];
 
-    /// Every property that the history of a cluster's clients is checked for.
+    /// The properties that are checked against the recorded history of a cluster's clients.
     pub const ALL: [Self; 19] = [
         Self::SingleSpend,
         Self::KnownInputs,
@@ -130,7 +132,7 @@ impl Property {
         Self::NoUnexpectedExits,
     ];
 
-    /// The property as a short sentence.
+    /// Returns a one-sentence description of the property.
     #[must_use]
     pub const fn description(self) -> &'static str {
         match self {
@@ -220,7 +222,7 @@ pub struct PropertyViolation {
 }
 
 impl PropertyViolation {
-    /// A violation of this property.
+    /// Creates a definite violation of `property`.
     pub fn new(property: Property, description: impl Into<String>) -> Self {
         Self { property, description: description.into(), is_undecided: false }
     }
@@ -239,10 +241,10 @@ pub struct OrderedBatch {
     pub head: Head,
     /// The batch's transactions in log order. Empty if the batch is a configuration change.
     pub transactions: Vec<ReceivedTransaction>,
-    /// The transactions' outcomes, in the same order.
+    /// The outcome of each transaction in `transactions`.
     pub records: Vec<OutcomeRecord>,
-    /// The batch's configuration change, if any. The model uses only changes to history retention and the protocol
-    /// version, so `None` is sufficient for a ledger that has neither.
+    /// The batch's configuration change, if any. May be left as `None` unless it changes history retention or the
+    /// protocol version, because the reference model ignores other changes.
     pub change: Option<ConfigurationChange>,
 }
 
@@ -289,7 +291,7 @@ impl CheckResults {
         self.violations.iter().any(|violation| !violation.is_undecided)
     }
 
-    /// Adds the findings of another check.
+    /// Adds the check counts and violations of `other` to these results.
     pub fn extend(&mut self, other: Self) {
         for (property, count) in other.check_counts {
             *self.check_counts.entry(property).or_default() += count;

@@ -62,7 +62,7 @@ pub struct ReadResult {
     pub head: Head,
     /// The ids of the party's unspent outputs.
     pub outputs: BTreeSet<OutputId>,
-    /// Whether `outputs` is complete; otherwise it is the first page.
+    /// Whether `outputs` contains all of the party's unspent outputs, rather than only the first page.
     pub complete: bool,
 }
 
@@ -71,7 +71,7 @@ pub struct ReadResult {
 pub enum ConsistencyLevel {
     /// The read may reflect any state that the ledger had before the response.
     Local,
-    /// The read must reflect at least this many transactions.
+    /// The read must reflect at least the given number of transactions.
     AtLeast(Sequence),
     /// The read must reflect every operation that completed before it began.
     Linearizable,
@@ -156,7 +156,7 @@ impl Journal {
         self.operations
     }
 
-    /// All calls so far.
+    /// Returns all calls recorded so far.
     pub fn operations(&self) -> &[Operation] {
         &self.operations
     }

@@ -1,4 +1,4 @@
-//! Link and disk faults that are generated from independent properties, for the simulator and for real processes.
+//! Generates random combinations of link, disk and process faults, for both the simulator and real processes.
 //!
 //! The generator has no predefined scenarios. It randomly chooses where a fault applies, and then chooses each property
 //! independently. From the result, [`crate::check::progress`] computes the progress that the cluster must still make.
@@ -13,10 +13,11 @@ use sequencer::NodeId;
 
 use crate::rng::SeededRng;
 
-/// The time for which a node runs between two pauses.
+/// How long a node runs between two injected process pauses.
 pub const PAUSE_INTERVAL: Duration = Duration::from_secs(3);
 
-// Each list has values on both sides of the limits in `check::progress`.
+// Random impairments are drawn from the following lists, which include values both within and beyond the supported
+// limits in `check::progress`.
 const MESSAGE_SIZE_LIMITS_BYTES: [usize; 3] = [1_400, 8_192, 50_000];
 const BANDWIDTHS_BYTES_PER_SECOND: [u32; 5] = [2_000, 16_000, 64_000, 64_000, 1_000_000];
 const DELAYS_MS: [u64; 5] = [10, 45, 45, 150, 600];
@@ -41,9 +42,9 @@ pub struct Flow {
 /// A direction within a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FlowDirection {
-    /// From the node that opened the connection.
+    /// Data sent by the node that opened the connection.
     Requests,
-    /// To the node that opened the connection.
+    /// Data sent back to the node that opened the connection.
     Responses,
 }
 
@@ -52,7 +53,7 @@ impl FlowDirection {
     pub const ALL: [Self; 2] = [Self::Requests, Self::Responses];
 }
 
-/// The properties of a [`Flow`]. The default has no fault.
+/// The impairments of one direction of a connection (a [`Flow`]). The default value is a healthy connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct FlowProperties {
     /// Whether all traffic is dropped, so that the connection cannot be opened.
@@ -78,7 +79,7 @@ impl FlowProperties {
         }
     }
 
-    /// Whether a message of this size arrives at all.
+    /// Returns whether a message of the given size can be delivered.
     #[must_use]
     pub fn can_deliver(&self, bytes: usize) -> bool {
         !self.is_blocked && self.message_bytes_max.is_none_or(|max| bytes <= max)
@@ -91,7 +92,8 @@ impl FlowProperties {
         self.bytes_per_second.map_or(Duration::ZERO, |rate| Duration::from_secs(bytes) / rate)
     }
 
-    /// The delay of one packet. As in TCP, the first retransmission takes 200 ms, and each further one twice as long.
+    /// Returns a random delay for one packet, including retransmissions. As in TCP, the first retransmission takes 200
+    /// ms, and the timeout doubles after each further loss.
     #[must_use]
     pub fn draw_delay(&self, rng: &SeededRng) -> Duration {
         let losses = (0..5).take_while(|_| self.loss_per_mille > 0 && rng.chance(self.loss_per_mille));
@@ -99,7 +101,7 @@ impl FlowProperties {
     }
 }
 
-/// The properties of a node. The default has no fault.
+/// The impairments of a node's process and disk. The default value is a healthy node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct NodeProperties {
     /// Whether the node does not run at all.
@@ -119,14 +121,14 @@ pub struct FlowRule {
     pub acceptors: Vec<NodeId>,
     /// The traffic classes to which the rule applies.
     pub classes: Vec<TrafficClass>,
-    /// The directions within each connection.
+    /// The directions (requests, responses or both) to which the rule applies.
     pub directions: Vec<FlowDirection>,
     /// The impairments applied to matching flows.
     pub properties: FlowProperties,
 }
 
 impl FlowRule {
-    /// A rule for both directions of all connections that some nodes open to others.
+    /// Creates a rule for both directions of every connection from a node in `openers` to a node in `acceptors`.
     #[must_use]
     pub fn between(openers: &[NodeId], acceptors: &[NodeId], properties: FlowProperties) -> Self {
         let (classes, directions) = (TrafficClass::ALL.into(), FlowDirection::ALL.into());
@@ -142,12 +144,12 @@ impl FlowRule {
     }
 }
 
-/// The properties of all flows and nodes of a cluster. The default has no fault.
+/// The impairments of all connections and nodes in a cluster. The default value is a healthy cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Impairments {
-    /// The first rule that matches a flow applies.
+    /// The rules that impair connections. If several rules match a [`Flow`], the first rule applies.
     pub rules: Vec<FlowRule>,
-    /// The nodes with a fault.
+    /// The impairments of each affected node.
     pub nodes: BTreeMap<NodeId, NodeProperties>,
 }
 
@@ -186,20 +188,20 @@ impl Impairments {
         impairments
     }
 
-    /// The properties of a flow.
+    /// Returns the impairments of one direction of a connection.
     #[must_use]
     pub fn flow(&self, flow: Flow) -> FlowProperties {
         self.rules.iter().find(|rule| rule.matches(flow)).map(|rule| rule.properties).unwrap_or_default()
     }
 
-    /// The properties of all flows on the connections that one node opens to another.
+    /// Returns the impairments of both directions of every connection from `opener` to `acceptor`.
     pub fn flows(&self, opener: NodeId, acceptor: NodeId) -> impl Iterator<Item = FlowProperties> {
         let both =
             move |class| FlowDirection::ALL.map(|direction| self.flow(Flow { opener, acceptor, class, direction }));
         TrafficClass::ALL.into_iter().flat_map(both)
     }
 
-    /// The properties of a node.
+    /// Returns the impairments of the node `id`.
     #[must_use]
     pub fn node(&self, id: NodeId) -> NodeProperties {
         self.nodes.get(&id).copied().unwrap_or_default()

@@ -1,4 +1,4 @@
-//! Clusters of real processes under real faults.
+//! Runs fault tests against clusters of real processes.
 //!
 //! ```text
 //! clients (SDK) ─► proxies (every link: cut, one way, slow, lossy, reset) ─► nodes and validators (processes)

@@ -1,5 +1,5 @@
-//! Records the strategies' submissions at the interface between the client library and the nodes. Strategies build
-//! their own transactions, which would otherwise be missing from the journal.
+//! Records submissions between the client library and the nodes. The SDK's contention strategies build their own
+//! transactions, which would otherwise be missing from the recorded history.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use proto::convert::{Answer, SubmissionResult};
 use proto::{Problem, wire};
 use tokio::sync::mpsc;
 
-/// The capacity of the channel that forwards the strategies' requests to the node.
+/// The capacity of the channel that forwards streamed submissions to the node.
 const FORWARD_QUEUE_CAPACITY: usize = 1;
 
 /// Records submissions and the nodes' responses to them.

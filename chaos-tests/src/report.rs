@@ -19,7 +19,7 @@ use crate::history::{ClientCall, Journal, Operation, ReportedOutcome};
 pub use availability::{LeaderChange, Outage};
 pub use page::render_html;
 
-/// Width of a slice of the timeline, in seconds.
+/// The length of each interval over which the report aggregates outcomes and latencies, in seconds.
 const SLICE_SECONDS: f64 = 0.5;
 /// The longest response time that counts as latency. A longer time means that the client abandoned the request and
 /// retried it later.
@@ -32,13 +32,13 @@ const LISTED_VIOLATIONS_MAX: usize = 20;
 pub struct RunSettings {
     /// The command that repeats the run.
     pub command: String,
-    /// Determines the workload and the faults of `chaos run`.
+    /// The random seed that determined the workload and the faults of `chaos run`. `None` for `chaos check`.
     pub seed: Option<u64>,
     /// The name of the cluster that `chaos check` tested.
     pub cluster: Option<String>,
     /// Number of voting nodes.
     pub nodes: usize,
-    /// Number of validators. For `chaos check`, the number of their keys.
+    /// The number of validator processes or, for `chaos check`, the number of configured validator keys.
     pub validators: usize,
     /// Whether there was a prover.
     #[serde(default)]
@@ -54,7 +54,7 @@ pub struct RunSettings {
     pub skipped: Vec<String>,
 }
 
-/// Returns the default for reports that have no `network` field.
+/// Returns `"loopback"`, the default network when deserialising a report that has no `network` field.
 fn loopback() -> String {
     "loopback".to_owned()
 }
@@ -95,10 +95,10 @@ impl NodeStatusSample {
     pub const DOWN: &str = "down";
 }
 
-/// The status of one node slot over time. Several nodes may occupy the slot in succession.
+/// The status over time of the node at one address. If the node is replaced, the timeline continues with its successor.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct NodeTimeline {
-    /// The name of the node slot.
+    /// The timeline's label: a name such as `n1`, or the node's address.
     pub name: String,
     /// The statuses, in order of time.
     pub points: Vec<NodeStatusSample>,
@@ -115,13 +115,13 @@ impl NodeTimeline {
 /// The outcomes and latencies that clients observed in one interval of the run.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct TimeSlice {
-    /// When the slice begins, in seconds.
+    /// The start of the interval, in seconds since the start of the run.
     pub at: f64,
-    /// Transactions that were committed.
+    /// The number of transactions that were committed.
     pub committed: u64,
-    /// Transactions that were rejected after ordering.
+    /// The number of transactions that were sequenced and then rejected.
     pub rejected: u64,
-    /// Transactions that were refused before ordering.
+    /// The number of transactions that were refused without being sequenced.
     pub refused: u64,
     /// The median latency in milliseconds, excluding abandoned calls.
     pub p50_ms: f64,
@@ -143,7 +143,7 @@ pub struct LeaderFailover {
 pub struct CheckVerdict {
     /// The property's label: its invariant number or a short name.
     pub label: String,
-    /// The property as a sentence.
+    /// A one-sentence description of the checked property.
     pub sentence: String,
     /// The number of checks performed for the property.
     pub checked: u64,
@@ -158,7 +158,7 @@ pub struct CheckVerdict {
 }
 
 impl CheckVerdict {
-    /// The result in a few words.
+    /// Returns the verdict as a short label: `holds`, `NOT CHECKED`, or `VIOLATED` with the number of violations.
     pub fn summary(&self) -> String {
         match (self.violations, self.undecided) {
             (0, 0) => "holds".to_owned(),
@@ -180,18 +180,18 @@ pub enum RunResult {
     Undecided,
 }
 
-/// Totals of a run.
+/// The total numbers of calls, transaction outcomes and batches in a run.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Totals {
     /// Number of calls by clients.
     pub operations: u64,
-    /// Transactions that were committed.
+    /// The number of transactions that were committed.
     pub committed: u64,
-    /// Transactions that were rejected after ordering.
+    /// The number of transactions that were sequenced and then rejected.
     pub rejected: u64,
-    /// Transactions that were refused before ordering.
+    /// The number of transactions that were refused without being sequenced.
     pub refused: u64,
-    /// Transactions whose outcome stayed unknown.
+    /// The number of transactions whose outcome was still unknown at the end of the run.
     pub unknown: u64,
     /// The number of reads that received a response.
     pub reads: u64,
@@ -248,7 +248,7 @@ pub struct LiveReport {
     pub availability_windows: Vec<AvailabilityWindow>,
     /// The faults that `chaos run` injected, in order.
     pub faults: Vec<FaultSpan>,
-    /// The activity of the drivers, if the run had any.
+    /// A summary of the SDK driver processes' calls and faults, if the run used `--driver`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drivers: Option<DriverReport>,
     /// The clients' outcomes and latencies over time.

@@ -6,8 +6,9 @@
 //!      nemesis (faults, an operator)  ├─► checks ─► report: trace hash, violations
 //!      what replicas applied ─────────┘
 //! ```
-//! The simulated parts are those behind the seams: [`seams::Transport`], [`seams::Clock`], [`seams::Entropy`],
-//! [`seams::Compute`], [`storage::LogEngine`] and [`storage::KvStore`]. Everything above them is the production code.
+//! The simulator provides its own implementations of [`seams::Transport`], [`seams::Clock`], [`seams::Entropy`],
+//! [`seams::Compute`], [`storage::LogEngine`] and [`storage::KvStore`]. The code that uses these traits is the
+//! production code.
 //!
 //! The simulator deliberately does not depend on Raft's internals.
 

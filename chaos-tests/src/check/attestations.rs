@@ -30,8 +30,9 @@ pub async fn check(node: &Client, name: &str, provers: &[Party], start: Option<R
     findings
 }
 
-/// Checks that every batch is attested, and that the retained attestations end at these heads, which are in ascending order.
-/// Unlike [`check`], it replays no evidence, so it does not need the ledger's earlier history.
+/// Checks that every batch is attested, and that the final state of each retained attestation matches its head in
+/// `heads`, which must be in ascending order. Unlike [`check`], this function replays no evidence, so it works on a
+/// pruned ledger.
 pub async fn check_heads(node: &Client, name: &str, heads: &[Head]) -> CheckResults {
     let mut findings = CheckResults::default();
     if let Err(fault) = compare_with_heads(node, heads, &mut findings).await {
@@ -106,7 +107,8 @@ pub async fn check_byzantine_prover(node: &Client, name: &str, prover: Party) ->
     findings
 }
 
-/// Options of an audit that trusts these provers, from `first_batch` to the end or to `last_batch`.
+/// Returns the options for an audit that trusts `provers`. The audit runs from `first_batch` to `last_batch`, or to the
+/// end of the log if `last_batch` is `None`.
 async fn audit_options(
     node: &Client,
     provers: &[Party],
@@ -131,7 +133,7 @@ async fn audit(
     findings: &mut CheckResults,
 ) -> anyhow::Result<()> {
     let (newest, timed_out) = await_proofs(node, findings).await?;
-    // batches after `newest` have had no time to be proved
+    // Audit only up to batch `newest`, because the provers have had no time to prove later batches.
     let last = newest.min(node.head(Consistency::Linearizable).await?.head.batch);
     let first = start.as_ref().map_or(0, |replay| replay.frontier().batch) + 1;
     if first > last {

@@ -13,7 +13,8 @@ use tokio::time::{Instant, sleep};
 
 use super::{CheckResults, Property};
 
-/// The round-trip time that the default Raft timers allow for. The timers and the bounds grow in proportion beyond it.
+/// The round-trip time that the default Raft timers assume. On a slower network, the timers and the clients' stall
+/// limits grow in proportion.
 const DEFAULT_RTT: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The longest time counted for one poll. A longer poll means that the test harness itself stalled, so the excess does
@@ -34,16 +35,16 @@ impl ClientRoute {
     #[must_use]
     pub fn stall_limit(self, rtt: Duration) -> Duration {
         let bound = match self {
-            // Allows for several elections, plus one timed-out attempt at each node of the minority.
+            // Allow time for several elections, plus one timed-out attempt at each node of the minority.
             Self::Direct => Duration::from_secs(10),
-            // The node must also fail its readiness probe, and the client must reconnect.
+            // Allow extra time for the faulty node to fail its readiness probe and for the client to reconnect.
             Self::LoadBalanced => Duration::from_secs(20),
         };
         bound.mul_f64(rtt.div_duration_f64(DEFAULT_RTT).max(1.0))
     }
 }
 
-/// Whether a majority of the voters is among the `healthy` ones, and all nodes of that majority reach each other.
+/// Returns whether the `healthy` nodes include a majority of the voters that can all reach each other.
 pub fn has_connected_majority<N: Copy>(voters: usize, healthy: &[N], reaches: &impl Fn(N, N) -> bool) -> bool {
     connected_majority(voters, healthy, reaches).is_some()
 }
@@ -66,10 +67,10 @@ fn find_clique<N: Copy>(size: usize, nodes: &[N], reaches: &impl Fn(N, N) -> boo
         .or_else(|| find_clique(size, rest, reaches))
 }
 
-/// A period in which a fault was present and the cluster had to commit.
+/// A period during which a fault was active and the cluster was required to keep committing.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct AvailabilityWindow {
-    /// The faults that were present.
+    /// A description of the faults that were active during the window.
     pub fault: String,
     /// When the window began, in seconds since the start of the run.
     pub begin: f64,
@@ -99,7 +100,7 @@ pub struct MonitoredClient {
 }
 
 impl MonitoredClient {
-    /// Records the commit of a transaction that was first submitted at this time.
+    /// Records the commit of a transaction that was first submitted at `submitted_at`.
     pub fn record_commit(&self, submitted_at: Instant) {
         let mut newest = self.newest_committed.lock();
         *newest = newest.max(Some(submitted_at));
@@ -107,14 +108,14 @@ impl MonitoredClient {
 }
 
 impl AvailabilityMonitor {
-    /// A monitor without clients, for a network whose longest round trip is `rtt`.
+    /// Creates a monitor with no clients, for a network whose longest round-trip time is `rtt`.
     #[must_use]
     pub fn new(run_started_at: Instant, rtt: Duration) -> Self {
         Self { run_started_at, rtt, allowance: Duration::ZERO, clients: Arc::default() }
     }
 
-    /// Returns a monitor of the same clients whose stall limits are extended by `allowance`, to account for slow disks
-    /// and links.
+    /// Returns a monitor of the same clients that tolerates longer stalls, to account for slow disks and links. The
+    /// given duration is added to each stall limit.
     #[must_use]
     pub fn with_allowance(&self, allowance: Duration) -> Self {
         Self { allowance, ..self.clone() }
@@ -179,7 +180,7 @@ impl AvailabilityMonitor {
     }
 }
 
-/// A client's progress within one window.
+/// Tracks how long one client waits between commits during an [`AvailabilityWindow`].
 struct ClientProgress {
     client: MonitoredClient,
     /// The submission time of the newest committed transaction. Initially the start of the window, because late

@@ -24,18 +24,18 @@ pub struct GovernanceModel {
 }
 
 impl GovernanceModel {
-    /// The model of a ledger that has these signed settings at this head.
+    /// Creates a model that starts at `head`, with `settings` already signed by the governors.
     #[must_use]
     pub fn starting_at(head: Head, settings: GovernedSettings) -> Self {
         Self { head: Some(head), settings: BTreeMap::from([(head.epoch, settings)]), ..Self::default() }
     }
 
-    /// Whether governors were appointed.
+    /// Returns whether governors have been appointed in the replayed part of the log.
     pub fn has_governors(&self) -> bool {
         !self.settings.is_empty()
     }
 
-    /// Replays a batch that a cluster of this incarnation has applied.
+    /// Replays one batch. `incarnation` identifies the cluster that applied the batch.
     ///
     /// # Errors
     /// Returns the reason if the governors did not authorise the batch.
@@ -68,7 +68,8 @@ impl GovernanceModel {
         let change = &signed.change;
         let active = self.settings.values().next_back();
         let message = change.message();
-        // the first governors appoint themselves
+        // Require signatures from both the current and the new governors. The first appointment has no current
+        // governors, so only the new governors sign it.
         for governors in active.into_iter().chain([&change.after]).map(|settings| &settings.governors) {
             let is_valid = |(&signer, &signature): (&_, &_)| {
                 governors.keys.contains(&signer) && SignatureClaim { signer, message, signature }.holds()

@@ -68,7 +68,7 @@ impl LinearizedSet {
     }
 }
 
-/// A call on the current path, with the state before it for backtracking.
+/// One step on the current search path: a call, and the state to restore when backtracking over that call.
 struct SearchFrame<S> {
     call: usize,
     state_before: S,
@@ -142,7 +142,8 @@ fn candidates<C>(history: &[CallInterval<C>], by_time: &[usize], linearized: &Li
         }
         eligible.push(call);
     }
-    // the loop may have added calls before it found a response that precedes their invocation
+    // Remove any call that was invoked after the earliest response, in case the loop added it before finding that
+    // response.
     eligible.retain(|call| {
         let invoked_at = history.get(*call).map(|interval| interval.invoked_at);
         first_response.is_none_or(|first| invoked_at.is_some_and(|invoked_at| invoked_at <= first))

@@ -66,7 +66,8 @@ fn replay(
         }
     }
     let start = model.head().map_or(0, |head| head.batch);
-    // A local read may reflect a batch before `start`, when the workload's parties had no outputs yet.
+    // Skip empty reads of batches before `start`. A local read may be that stale, and the workload's parties had no
+    // outputs then.
     reads.retain(|batch, reads| *batch >= start || reads.iter().any(|(_, found)| !found.outputs.is_empty()));
     check_reads(&model, reads.remove(&start), findings);
     for batch in batches {
@@ -169,7 +170,7 @@ fn check_authority(model: &LogReplay, operations: &[Operation], findings: &mut C
         for (id, response) in ids.iter().zip(responses) {
             let Some(logged) = model.record(id) else { continue };
             submitted += 1;
-            // acknowledged outcomes are compared in `check_acknowledgements`
+            // Compare only refusals here, because `check_acknowledgements` compares the acknowledged outcomes.
             let refused = response.iter().filter(|reported| reported.record().is_none());
             refused
                 .filter_map(|reported| find_contradiction(reported, logged))
@@ -191,9 +192,11 @@ struct OrderedOperation<'a> {
     operation: &'a Operation,
 }
 
-/// Checks that the log order respects real time (invariant 8). At the same position, a transaction precedes the reads
-/// that reflect it, and those reads are mutually unordered. An operation without a response may have taken effect at
-/// any time after its invocation. Local reads may be stale, but never from the future.
+/// Checks that the log order respects real time (invariant 8).
+///
+/// At the same log position, a transaction precedes the reads that reflect it, and those reads are mutually unordered.
+/// An operation without a response may have taken effect at any time after its invocation. A local read may be stale,
+/// but must not reflect a transaction that was submitted after the read returned.
 fn check_real_time(model: &LogReplay, operations: &[Operation], findings: &mut CheckResults) {
     let mut ordered: Vec<OrderedOperation<'_>> = Vec::new();
     for operation in operations {

@@ -1,4 +1,5 @@
-//! Checks the responses to the clients that rotate keys. [`super::replay`] checks the log itself with the same model.
+//! Checks the responses that the key rotation workload received against a reference model of signing policies.
+//! [`super::replay`] uses the same model to check the log itself.
 
 mod model;
 
@@ -23,8 +24,8 @@ pub(super) use model::has_valid_signatures;
 /// The client id under which the policy workload's operations are recorded.
 const WORKLOAD_CLIENT_ID: u64 = 4_000;
 
-/// Compares the history with the log, whose batches may omit unrelated transactions. Returns one operation for each transaction
-/// that was sequenced or acknowledged, for [`super::order`].
+/// Checks the key rotation workload's history against the log. `batches` may omit unrelated transactions. Returns one
+/// operation for each sequenced or acknowledged transaction, as input for the checks in [`super::order`].
 pub(crate) fn check(batches: &[OrderedBatch], history: &PolicyHistory, findings: &mut CheckResults) -> Vec<Operation> {
     let logged = batches.iter().flat_map(|batch| batch.transactions.iter().zip(&batch.records));
     let mut log = PolicyLog::default();
@@ -86,8 +87,8 @@ impl PolicyLog<'_> {
                     false
                 }
                 Decision::Rejected(reason) => {
-                    // Rejecting a logged transaction is allowed if its only signer signed it again under a newer
-                    // policy, because that signer knows of the second submission.
+                    // A transaction may be both rejected and in the log if its only signer signed it again under a
+                    // newer policy. That signer knows of the second submission, so the rejection cannot mislead it.
                     let is_signed_again =
                         |logged| signers.len() == 1 && first_signer_policy(logged) > first_signer_policy(member);
                     if is_signed && logged.is_some_and(|logged| !is_signed_again(logged)) {
@@ -214,7 +215,8 @@ impl PolicyLog<'_> {
     }
 }
 
-/// The policy under which the first signer has signed.
+/// Returns the id of the signing policy that the transaction's first signer used, or `None` if it used its founding
+/// key.
 fn first_signer_policy(received: &ReceivedTransaction) -> Option<PolicyId> {
     match *received.authorizations().next()? {
         Authorization::Policy { id, .. } => Some(id),

@@ -11,16 +11,19 @@ use super::{CheckResults, Property};
 use crate::impairments::{FlowProperties, Impairments, NodeProperties};
 
 const BYTES_PER_SECOND_MIN: u32 = 64_000;
-/// The slowest rate at which a leader waits for a transfer to finish, even if a majority has faster links.
+/// The lowest link bandwidth at which a leader still waits for a data transfer to finish, even if a majority of the
+/// nodes have faster links.
 const AWAITED_BYTES_PER_SECOND_MIN: u32 = 16_000;
 const LINK_DELAY_MAX: Duration = Duration::from_millis(50);
 const LOSS_PER_MILLE_MAX: u32 = 10;
 const SYNC_TIME_MAX: Duration = Duration::from_secs(1);
 /// The longest process pause with which a node still counts as working: 70 % of the election timeout.
 const PAUSE_MAX: Duration = Duration::from_millis(455);
-/// An election and the first commit take seven syncs in sequence, and a fault may need two elections.
+/// The number of sequential disk syncs allowed for recovery from a fault. An election and the first commit take seven,
+/// and a fault may need two elections.
 const SYNCS_PER_RECOVERY: u32 = 14;
-/// A large submission crosses two links, and may have to do so again under a second leader.
+/// The number of network transfers of a submission allowed for recovery from a fault. A submission crosses two links,
+/// and may have to do so again under a second leader.
 const TRANSFERS_PER_RECOVERY: u32 = 4;
 
 /// The progress that a cluster must make while its links and disks are impaired.
@@ -37,7 +40,8 @@ pub struct RequiredProgress {
 }
 
 impl RequiredProgress {
-    /// The requirements for a cluster that has this leader when the impairments begin, and submissions of up to this size.
+    /// Computes the progress that the cluster must make under `impairments`. `leader` is the leader when they begin,
+    /// and `submission_bytes` is the size of the largest submission.
     #[must_use]
     pub fn from_impairments(
         impairments: &Impairments,

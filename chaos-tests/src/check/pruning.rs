@@ -1,8 +1,9 @@
 //! Computes how much a ledger may have pruned. Used to check that provers' evidence is retained, and to replay a
 //! partial log.
 //!
-//! The exact pruning point depends on every earlier transaction. A partial replay therefore accepts both outcomes, pruned and
-//! retained, for anything that is older than the retention period. Anything younger must have been retained.
+//! The exact pruning point depends on every earlier transaction, so a replay of part of the log cannot compute it. The
+//! replay accepts that data older than the retention period may be either pruned or retained. Newer data must be
+//! retained.
 
 use std::sync::Arc;
 
@@ -24,7 +25,8 @@ pub fn check_evidence(state: &LedgerState, batches: &[Arc<BatchRecord>]) -> Resu
     if state.protocol() < Protocol::PRUNING_WAITS || proofs.provers.is_empty() || state.prunes_unattested() {
         return Ok(());
     }
-    // Before protocol 12, batches that the provers had skipped could be pruned.
+    // Proof gaps block pruning only from the batch that activated protocol 12. Before that, batches that the provers
+    // had skipped could be pruned.
     let activates = |it: ConfigurationChange| it == ConfigurationChange::RaiseProtocol(Protocol::COVERAGE);
     let activation = batches.iter().find(|batch| batch.change.iter().flat_map(plain_changes).any(activates));
     let held_from = state.coverage().gaps.first().map(|gap| gap.max(activation.map_or(0, |batch| batch.head.batch)));
@@ -65,7 +67,8 @@ fn affects_pruning_wait(change: &ConfigurationChange) -> bool {
     }
 }
 
-/// The replayed heads, and the shortest retention periods that were active. A period of `u64::MAX` is unlimited.
+/// Bounds how much history a ledger may have pruned, based on the replayed heads and the shortest retention periods so
+/// far. A period of `u64::MAX` is unlimited.
 #[derive(Debug)]
 pub(super) struct PruningBounds {
     heads: Vec<Head>,
@@ -92,8 +95,8 @@ impl PruningBounds {
         }
     }
 
-    /// Returns the pruning points, within the permitted bounds, that best match the outcomes of one transaction or
-    /// atomic group.
+    /// Infers how much history the ledger had pruned from the outcomes of one transaction or atomic group. The result
+    /// never assumes more pruning than the retention periods allow.
     pub(super) fn infer_retention<'a>(
         &self,
         records: impl Iterator<Item = &'a OutcomeRecord>,

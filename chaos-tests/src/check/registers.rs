@@ -15,13 +15,14 @@ use super::linearizability::{CallInterval, SearchResult, SequentialSpec, search}
 use super::{CheckResults, Property};
 use crate::history::{ClientCall, ConsistencyLevel, Operation, ReportedOutcome};
 
-/// Number of steps after which the search for one register gives up: a few seconds.
+/// The number of steps after which the linearizability search for one register gives up. Reaching the limit takes a few
+/// seconds.
 const SEARCH_STEPS_MAX: u64 = 2_000_000;
 
 /// A call on a register.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RegisterCall {
-    /// Creates the first position.
+    /// Initialises the register by creating its first position.
     Create {
         /// The register's new value.
         to: OutputId,
@@ -67,7 +68,7 @@ impl SequentialSpec for Register {
     }
 }
 
-/// The calls on each of these parties' registers.
+/// Extracts the history of calls on each party's register from `operations`.
 #[must_use]
 pub fn histories(
     operations: &[Operation],

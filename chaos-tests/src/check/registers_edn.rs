@@ -26,7 +26,7 @@ struct NumberedCall {
     responded_at: Option<Duration>,
     completion: JepsenType,
     function: &'static str,
-    /// The `:value` of the invocation event, in EDN. `response` holds that of the completion event.
+    /// The `:value` field of the Jepsen invocation event, in EDN.
     request: String,
     response: String,
 }

@@ -59,8 +59,8 @@ impl Default for LogReplay {
 }
 
 impl LogReplay {
-    /// A partial replay, which starts after this head. Its batches may omit unrelated transactions, so it recomputes neither
-    /// Merkle roots nor UTXO digests.
+    /// Creates a replay of the part of the log after `head`. Its batches may omit unrelated transactions, so the replay
+    /// verifies neither Merkle roots nor UTXO digests.
     #[must_use]
     pub fn starting_after(head: Head, settings: &GovernedSettings) -> Self {
         Self {
@@ -71,13 +71,13 @@ impl LogReplay {
         }
     }
 
-    /// The outcome of a transaction.
+    /// Returns the outcome of a transaction, if it has been replayed.
     #[must_use]
     pub fn record(&self, id: &TransactionId) -> Option<&OutcomeRecord> {
         self.model.records.get(id)
     }
 
-    /// The signing policies.
+    /// Returns the model of the parties' signing policies.
     pub const fn policies(&self) -> &PolicyModel {
         &self.policies
     }
@@ -178,7 +178,7 @@ impl LogReplay {
         Ok(())
     }
 
-    /// Adds a committed transaction to the digest, the holdings and the sums.
+    /// Updates the UTXO digest, the parties' unspent outputs and the per-asset totals for a committed transaction.
     fn update_totals(&mut self, transaction: &Transaction, change: &StateChange) {
         for (output, ModelOutput { contract, .. }) in &change.consumed {
             self.unspent_totals.subtract(contract.value());
@@ -281,7 +281,8 @@ impl LogReplay {
     }
 }
 
-/// Exact sums by asset. An asset's supply may exceed the range of a quantity.
+/// Exact totals by asset. They use a wider type than `Quantity`, because an asset's supply may exceed that type's
+/// range.
 #[derive(Debug, Default)]
 struct AssetTotals(BTreeMap<AssetType, Total>);
 
@@ -292,7 +293,7 @@ impl AssetTotals {
 
     fn subtract(&mut self, values: impl IntoIterator<Item = (AssetType, Quantity)>) {
         for (asset, quantity) in values {
-            // in two steps, because `i128::MIN` cannot be negated
+            // Add `-1 - quantity` and then 1, because negating `i128::MIN` directly would overflow.
             self.add([-1 - quantity.minor_units(), 1].map(|units| (asset, Quantity::new(units))));
         }
     }

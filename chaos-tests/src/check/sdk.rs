@@ -1,8 +1,9 @@
 //! Checks the applications' calls to the settlement API against the ledger's log.
 //!
-//! The model is the list of events in the log. Every event needs a call that asked for it, and every result must be true of
-//! some prefix of the list within the call's *window*. The window starts after the last event that any application had seen
-//! when the call began. It ends before the first event that was requested only after the call had returned.
+//! The model is the list of events in the log. Every event must have been requested by a call. Every result must match
+//! some prefix of the list that could have existed during the call. That prefix includes every event that an
+//! application had seen before the call began, and excludes every event that was requested only after the call
+//! returned.
 //!
 //! The check uses neither wall clocks nor the SDK's own logic for repeated calls.
 
@@ -20,7 +21,8 @@ pub(crate) use results::OFFER_EXPIRED_CODE;
 /// The minimum number of settlements in a run with real processes. The workload's setup and teardown account for six.
 const SETTLEMENTS_MIN: usize = 20;
 
-/// Checks that each reference settles at most once and as requested, that every result is true, and that streams have no gaps.
+/// Checks that each reference settles at most once and as requested, that every call's result matches the log, and that
+/// event streams skip no events.
 #[must_use]
 pub fn check(log: &SettlementLog, calls: &[SdkCall]) -> CheckResults {
     let mut findings = CheckResults::default();

@@ -82,7 +82,8 @@ fn completion(operation: &Operation) -> JepsenType {
     }
 }
 
-/// Assigns process numbers: a client keeps its process until the outcome of one of its calls stays unknown.
+/// Assigns Jepsen process numbers to calls. A client reuses its process number until a call completes with an unknown
+/// outcome.
 #[derive(Default)]
 pub(crate) struct JepsenProcesses {
     /// The process that made each open call, by the index of the call.

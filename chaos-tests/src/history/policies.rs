@@ -12,16 +12,16 @@ use ledger::transaction::ReceivedTransaction;
 use ledger::{Head, OutcomeRecord, Party, Sequence, TransactionId};
 use proto::convert::Decision;
 
-/// Everything that the clients have sent and received.
+/// The requests that the key rotation workload has sent, and the responses that it has received.
 #[derive(Debug, Default)]
 pub(crate) struct PolicyHistory {
     pub(crate) transactions: BTreeMap<TransactionId, SentTransaction>,
-    /// The submissions that were sent without the SDK, and got a response.
+    /// The submissions that bypassed the SDK and received a response.
     pub(crate) attempts: Vec<SubmissionAttempt>,
     pub(crate) reads: Vec<PolicyRead>,
-    /// The transaction that the SDK has reported for each reference, once it has reported one.
+    /// The transaction that settled each reference according to the SDK, or `None` if the SDK has not reported one yet.
     pub(crate) settlements: BTreeMap<String, Option<TransactionId>>,
-    /// The SDK's definite errors for funded payments.
+    /// The error messages of payments that the SDK reported as failed although the payer had sufficient funds.
     pub(crate) failed_payments: Vec<String>,
 }
 
@@ -43,14 +43,14 @@ pub(crate) struct SubmissionAttempt {
     pub(crate) responded_at: Duration,
 }
 
-/// A successful read.
+/// A successful read by the key rotation workload, with its result.
 #[derive(Debug)]
 pub(crate) enum PolicyRead {
     /// A read of a party's policy state, which must reflect at least `size_min` transactions.
     State { party: Party, state: Option<PolicyState>, head: Box<Head>, clock_ms: u64, size_min: Sequence },
     /// A read of the party's policy change with the given revision.
     Change { party: Party, revision: u64, record: Option<Box<PolicyRecord>> },
-    /// The statement about a party's policy at a log position.
+    /// A read of the signing policy that was in force for `party` at log position `position`.
     Statement { party: Party, position: Sequence, statement: Option<PolicyStatement> },
     /// A response or stream message that was obtained with a read credential.
     Private { call: &'static str, credential: ReadCredential, head: Box<Head> },

@@ -9,7 +9,7 @@ use conformance::{Failure, Response};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Value, from_value, json};
 
-/// How long a driver waits for further events, in milliseconds.
+/// How long a driver (the process that runs the SDK under test) waits for further events, in milliseconds.
 const EVENTS_WAIT_MS: u64 = 700;
 
 /// One call to the settlement API. Each retry is recorded as a separate call.
@@ -49,12 +49,12 @@ pub enum SdkMethod {
     Cursor,
 }
 
-/// A method with its arguments.
+/// A request to the settlement API: a method and its arguments.
 #[derive(Debug, Clone, Serialize)]
 pub struct SdkRequest {
     /// The method to call.
     pub method: SdkMethod,
-    /// The calling party, which is also the name of its account in the driver.
+    /// The calling party. The SDK driver process also uses this string as the account name.
     pub party: String,
     /// The settlement's reference, or an empty string if the method takes none. Both parties to a trade use the same
     /// reference.
@@ -66,14 +66,14 @@ pub struct SdkRequest {
     pub options: SdkOptions,
 }
 
-/// Optional arguments, under their names in the driver protocol.
+/// The optional arguments of a settlement API call. The field names match the SDK driver's JSON protocol.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct SdkOptions {
     /// The log time from which the write must no longer commit, in milliseconds.
     pub not_after_ms: Option<u64>,
     /// The delay after which the application cancels the call, in milliseconds.
     pub cancel_after_ms: Option<u64>,
-    /// The validity of a proposal or offer.
+    /// How long a proposal or offer remains valid, in milliseconds.
     pub expires_in_ms: Option<u64>,
     /// The counterparty's swap message.
     pub message: Option<String>,
@@ -99,7 +99,7 @@ pub struct SdkTransfer {
 pub struct SdkAmount {
     /// The asset's id.
     pub asset: String,
-    /// The quantity, which is a string in the driver protocol.
+    /// The quantity in minor units, which the SDK driver sends as a JSON string.
     #[serde(deserialize_with = "integer_from_text")]
     pub minor_units: i128,
 }
@@ -126,12 +126,12 @@ pub enum SdkResult {
     Malformed(String),
 }
 
-/// A settlement in one of its states.
+/// The state and details of a settlement, as the settlement API reports them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SdkSettlement {
-    /// The state after the transaction.
+    /// The settlement's state after `transaction`.
     pub state: SdkState,
-    /// The transaction that led to the state.
+    /// The id of the transaction that put the settlement in its current state.
     pub transaction: String,
     /// The batch that contains `transaction`.
     pub batch: Option<u64>,
@@ -141,7 +141,7 @@ pub struct SdkSettlement {
     pub transfers: Vec<SdkTransfer>,
     /// The references that parties gave to the settlement.
     pub references: Vec<SdkReference>,
-    /// Whether an earlier call made the settlement.
+    /// Whether the call was a duplicate that returned a settlement created by an earlier call.
     pub repeat: bool,
 }
 
@@ -208,7 +208,7 @@ impl SdkRequest {
         self.outgoing_transfer().map(|transfer| transfer.receiver.as_str())
     }
 
-    /// The request in the driver protocol.
+    /// Encodes the request as JSON for the SDK driver process.
     pub(crate) fn to_json(&self) -> Value {
         let amount = |SdkTransfer { amount, .. }: &SdkTransfer| json!({ "asset": amount.asset, "minor_units": amount.minor_units.to_string() });
         let deliver = self.outgoing_transfer().map(amount);
@@ -231,7 +231,7 @@ impl SdkRequest {
 }
 
 impl SdkResult {
-    /// Reads a driver's response to a call of this method.
+    /// Parses the SDK driver's response to a call of `method`.
     pub(crate) fn parse(method: SdkMethod, response: Response) -> Self {
         use SdkMethod::*;
         let value = match response {

@@ -59,7 +59,7 @@ async fn accept(listener: TcpListener, state: Arc<Mutex<BalancerState>>) {
     for connection_index in 0_usize.. {
         let Ok((client, _)) = listener.accept().await else { continue };
         let mut state = state.lock();
-        // Without a ready node, the connection is closed.
+        // Pick the next ready node in round-robin order. If no node is ready, close the connection.
         if let Some(node) =
             state.ready_backends.iter().nth(connection_index % state.ready_backends.len().max(1)).copied()
         {

@@ -44,9 +44,9 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(60);
 /// A client workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum ClientWorkload {
-    /// Transfers; sometimes two spend the same position.
+    /// Transfers between parties, with occasional double-spend attempts.
     Bank,
-    /// Proposals, settlements, withdrawals.
+    /// Trade proposals that are later settled or withdrawn.
     Settlements,
     /// Payments from one position that all clients share.
     Hot,
@@ -64,7 +64,8 @@ pub enum ClientWorkload {
     Strategies,
     /// Key rotation, m-of-n signing and recovery, while a client keeps trying the old keys. Only for `chaos run`.
     Policies,
-    /// Accounts that are mirrored from their events, while the SDK, the wallet and a desk write. Only for `chaos run`.
+    /// Balances rebuilt from event streams, while the SDK, the wallet and a desk submit transactions. Only for
+    /// `chaos run`.
     Books,
 }
 
@@ -95,15 +96,15 @@ pub(super) struct ClientContext {
     /// The limit on the average number of calls per second, if any.
     rate_max: Option<u32>,
     journal: Mutex<Journal>,
-    /// The transactions in the journal.
+    /// The ids of all transactions that this run's clients have submitted.
     submitted: Mutex<BTreeSet<TransactionId>>,
     ignores_responses: AtomicBool,
-    /// Whether the background submissions of strategies are blocked.
+    /// Whether background submissions by the SDK's contention strategies are blocked. Set at the end of a run.
     blocks_submissions: Mutex<bool>,
     /// Submissions that their client abandoned before the response arrived.
     abandoned: Mutex<Vec<(OperationId, Vec<SignedTransaction>)>>,
-    /// The strategies' submissions, keyed by the id of their first transaction, so that a retry maps to the same
-    /// journal entry.
+    /// The journal entry of each submission by an SDK contention strategy. The key is the id of the submission's first
+    /// transaction, so that a retry maps to the same entry.
     strategy_submissions: Mutex<BTreeMap<TransactionId, OperationId>>,
     findings: Mutex<CheckResults>,
     newest_committed: Mutex<Duration>,
@@ -112,7 +113,7 @@ pub(super) struct ClientContext {
 }
 
 impl SubmissionJournal for ClientContext {
-    /// Records a submission by a strategy.
+    /// Records a submission by an SDK contention strategy, unless the journal already contains it.
     fn record_sent(&self, members: &[Bytes]) {
         let members = decode_transactions(members);
         if let Some(first) = members.first() {
@@ -131,7 +132,7 @@ impl SubmissionJournal for ClientContext {
         !*blocks_submissions
     }
 
-    /// Records a node's response to a strategy's submission.
+    /// Records a node's response to a submission by an SDK contention strategy.
     fn record_response(&self, responses: &[Answer]) {
         let first = responses.first().map(|response| response.transaction);
         let Some(operation_id) = first.and_then(|first| self.strategy_submissions.lock().get(&first).copied()) else {
@@ -192,7 +193,7 @@ impl ClientContext {
         now
     }
 
-    /// The commits since [`Self::begin_load`].
+    /// Returns the commit count and the outage-free time since [`Self::begin_load`] was called.
     pub(super) fn activity(&self) -> CommitActivity {
         *self.activity.lock()
     }
@@ -217,7 +218,7 @@ impl ClientContext {
         self.rng.duration_between(range)
     }
 
-    /// Takes the journal at the end of a run. It can be too large to copy.
+    /// Moves the journal out at the end of a run, because it can be too large to copy.
     pub(super) fn take_journal(&self) -> Journal {
         self.ignore_responses();
         std::mem::take(&mut self.journal.lock())
@@ -246,8 +247,8 @@ impl ClientContext {
         self.submitted.lock().contains(transaction)
     }
 
-    /// Stops recording responses, while still recording submissions. Strategies keep submitting in the background, and
-    /// a response that arrives after the final read of the log would look like a lost transaction.
+    /// Stops recording responses, while still recording submissions. The SDK's contention strategies keep submitting in
+    /// the background, and a response that arrives after the final read of the log would look like a lost transaction.
     pub(super) fn ignore_responses(&self) {
         let _journal = self.journal.lock();
         self.ignores_responses.store(true, Ordering::Relaxed);
@@ -315,7 +316,8 @@ impl ClientContext {
         self.abandoned.lock().push((operation_id, members));
     }
 
-    /// Creates the market's registers and its hot position, before any other call.
+    /// Issues the initial positions for the register and shared-position workloads. Must be called before the clients
+    /// start.
     pub(super) async fn prepare(&self, client: &Client) -> anyhow::Result<()> {
         for transaction in self.market.setup_transactions() {
             self.submit(client, transaction).await.context("the workloads cannot start")?;
@@ -323,8 +325,8 @@ impl ClientContext {
         Ok(())
     }
 
-    /// Retries submissions with unknown outcomes, with the same bytes, until all are known or the time is up. Skips expired
-    /// submissions if the ledger `is_pruned`, because it may no longer know their outcomes.
+    /// Resubmits each submission whose outcome is unknown, until all outcomes are known or `RESOLVE_TIMEOUT` expires.
+    /// If `is_pruned` is set, skips expired submissions, because the ledger may have pruned their outcomes.
     pub(super) async fn resolve_unknown(self: &Arc<Self>, client: &Client, is_pruned: bool) {
         // block further submissions, because their outcomes would never be resolved
         *self.blocks_submissions.lock() = true;
@@ -480,10 +482,11 @@ pub(super) async fn track_heads(context: Arc<ClientContext>, client: Client) {
             Ok(_) => context.findings.lock().count_checks(Property::AppendOnly, 1),
             Err(fault @ (HeadFault::Forked(_) | HeadFault::Unconnected { .. })) => {
                 context.record_violation(Property::AppendOnly, fault.to_string());
-                // Start again, so that one fork is reported once.
+                // Reset the head tracker, so that each fork is reported only once.
                 tracker = None;
             }
-            // the node that signed the head joined or left the cluster in the meantime
+            // Ignore failed requests and untrusted signers. The node that signed the head may have just joined or left
+            // the cluster.
             Err(HeadFault::Untrusted(_) | HeadFault::Problem(_)) => {}
         }
     }

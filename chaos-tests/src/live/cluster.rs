@@ -1,4 +1,5 @@
-//! The processes of a cluster, each behind its proxy; each node has its own disk.
+//! Starts and controls the processes of a test cluster. Nodes and validators run behind proxies, and each node has its
+//! own disk.
 
 use std::io;
 use std::net::SocketAddr;
@@ -183,7 +184,8 @@ impl LiveCluster {
         Ok((site, proxy))
     }
 
-    /// The address that a process advertises, with a host name if there are name servers.
+    /// Returns the address that a process should advertise. If the run has DNS servers, registers a host name for the
+    /// process and uses that name.
     fn advertise(&self, link_end: LinkEnd, proxy: SocketAddr) -> String {
         self.links.name_servers().map_or_else(|| proxy.to_string(), |servers| servers.register(link_end, proxy))
     }
@@ -359,7 +361,7 @@ impl LiveCluster {
         self.validators.len()
     }
 
-    /// Returns the slots of all Raft members.
+    /// Returns the slots (indexes into `nodes`) of all Raft members.
     pub(super) fn member_slots(&self) -> Vec<usize> {
         (0..self.nodes.len()).filter(|slot| self.nodes[*slot].is_member).collect()
     }
@@ -369,7 +371,7 @@ impl LiveCluster {
         self.nodes.iter().filter(|node| node.is_initial_member).map(|node| node.proxy.to_string()).collect()
     }
 
-    /// All nodes, for a load balancer.
+    /// Returns a load balancer backend for each node.
     pub(super) fn backends(&self) -> Vec<Backend> {
         self.nodes.iter().map(|node| Backend { traffic_address: node.proxy, http_address: node.http }).collect()
     }
@@ -530,7 +532,7 @@ impl LiveCluster {
         Ok(())
     }
 
-    /// A client of this node only, without a proxy.
+    /// Creates a client that connects only to the node in `slot`, bypassing its proxy.
     pub(super) fn direct_client(&self, slot: usize) -> anyhow::Result<Client> {
         let address = self.nodes.get(slot).context("no such node slot")?.grpc;
         Ok(Client::builder().endpoint(address.to_string()).deadline(Duration::from_secs(20)).connect()?)

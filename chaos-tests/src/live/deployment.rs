@@ -43,13 +43,13 @@ use preflight::InitialClusterState;
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// Time between two progress messages.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// The minimum timeout of the final steps on a responsive cluster, even if `wait` is shorter.
+/// The minimum timeout for finishing the workloads and for reading the logs, even if `--wait` is shorter.
 const STEP_TIMEOUT_MIN: Duration = Duration::from_secs(60);
 
 /// The options of `chaos check`.
 #[derive(Debug, Clone)]
 pub struct DeploymentOptions {
-    /// One address for each node.
+    /// The connection settings, with one address for each node.
     pub access: Access,
     /// The name that the cluster must have.
     pub cluster: String,
@@ -63,14 +63,14 @@ pub struct DeploymentOptions {
     pub rate: u32,
     /// The clients' workloads.
     pub workloads: Vec<ClientWorkload>,
-    /// An existing directory for the histories.
+    /// An existing directory to which the history files are written.
     pub directory: PathBuf,
     /// The command that repeats the check.
     pub command: String,
 }
 
-/// Checks a running cluster, and writes the histories. The workloads end early if `stop` completes, which is first
-/// polled when they start.
+/// Checks a running cluster, and writes the history files. The workloads end early if the `stop` future completes.
+/// `stop` is not polled until the workloads have started.
 ///
 /// # Errors
 /// If the workloads cannot start, or the histories cannot be written. Violations are in the report instead.
@@ -99,7 +99,8 @@ struct DeploymentCheck<'a> {
 
 impl<'a> DeploymentCheck<'a> {
     fn new(options: &'a DeploymentOptions, start: InitialClusterState, progress: ProgressLog<'a>) -> Self {
-        // The keys come from this seed, and must differ from those of every earlier check.
+        // Seed the generator from the operating system, because the parties' keys derive from the seed and must differ
+        // from those of earlier runs.
         let rng = SeededRng::new(next_u64(&OsEntropy));
         let market = WorkloadMarket::new(&rng, Arc::new(SystemClock), start.identity)
             .for_running_ledger(&start.head, &start.settings);
@@ -147,7 +148,7 @@ impl<'a> DeploymentCheck<'a> {
             load_period.start = self.context.begin_load();
             tokio::select! {
                 () = self.show_progress() => {}
-                // Cancelling the other branch loses nothing: it only waits and prints.
+                // `show_progress` is safe to cancel, because it only sleeps and prints.
                 () = stop => {}
             }
             load_period.end = self.context.now();
@@ -208,7 +209,8 @@ impl<'a> DeploymentCheck<'a> {
             self.findings.record_undecided(Property::Recovery, reason);
             return Ok(None);
         }
-        // Strategies do not recover from a rollback, so waiting for them would only delay the verdict.
+        // After a violation, do not wait for the clients to finish. The SDK's contention strategies do not recover from
+        // a rollback, so waiting would only delay the verdict.
         if self.context.findings().is_violated() {
             return Ok(None);
         }
@@ -226,8 +228,8 @@ impl<'a> DeploymentCheck<'a> {
         result.map(|()| Some(workloads))
     }
 
-    /// Waits for the log followers to catch up, then stops them. Returns the addresses of the nodes whose logs were
-    /// read completely.
+    /// Waits for the tasks that copy the nodes' logs to catch up, then stops them. Returns the addresses of the nodes
+    /// whose logs were read completely.
     async fn catch_up(&mut self) -> Vec<String> {
         (self.progress)("reading the rest of every node's log");
         let limit = self.options.wait.max(STEP_TIMEOUT_MIN);
@@ -372,7 +374,8 @@ fn connect(access: &Access) -> anyhow::Result<Client> {
     Ok(access.client().deadline(CALL_TIMEOUT).contact(Duration::from_secs(1)).connect()?)
 }
 
-/// Repeats an attempt until it succeeds, fails permanently, or `wait` has passed. Prints why it waits.
+/// Calls `attempt` until it succeeds, fails permanently, or the time limit expires. Periodically prints the latest
+/// error.
 async fn retry<T, F: Future<Output = anyhow::Result<T>>>(
     wait: Duration,
     progress: ProgressLog<'_>,

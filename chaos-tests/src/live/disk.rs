@@ -14,7 +14,8 @@ use crate::rng::SeededRng;
 
 /// Size of a node's file system; its image is sparse.
 const IMAGE_BYTES: u64 = 8 * 1024 * 1024 * 1024;
-/// Extension of an image's file name; the runner's pid comes before it.
+/// The file extension of disk images. An image is named `<node>.<pid>.image`, where `pid` is the test runner's process
+/// id.
 const IMAGE_EXTENSION: &str = "image";
 /// The file system's block size, which is the smallest allocation used to fill a disk.
 const BLOCK_BYTES: u64 = 4096;
@@ -42,7 +43,8 @@ fn run_command(program: &str, arguments: &[&OsStr]) -> io::Result<()> {
     Err(io::Error::other(format!("{program}: {}", String::from_utf8_lossy(&output.stderr).trim())))
 }
 
-/// The mount points of the disks of all runs on this machine, each with the process id of its runner.
+/// Returns the mount point of every fault test disk on this machine, with the process id of the test runner that
+/// created it.
 pub(super) fn mounted_disks() -> Vec<(PathBuf, u32)> {
     let mounts = procfs::process::Process::myself().and_then(|process| process.mountinfo());
     let runner = |source: &str| {
@@ -62,7 +64,7 @@ pub(super) fn unmount_orphaned() -> Vec<PathBuf> {
         if !Path::new("/proc").join(runner.to_string()).exists() {
             let disk = LiveDisk { root, image: Some(PathBuf::new()) };
             disk.thaw_if_frozen();
-            // The run's processes may still be exiting, with open files.
+            // Unmount lazily, because the aborted run's processes may still be exiting and have open files.
             match run_command("umount", &["--lazy".as_ref(), disk.root.as_os_str()]) {
                 Ok(()) => unmounted.push(disk.root),
                 Err(error) => tracing::warn!(%error, "a file system left by an aborted run could not be unmounted"),
@@ -114,7 +116,7 @@ impl LiveDisk {
         }
     }
 
-    /// Unmounts the file system, which no process may use any more.
+    /// Unmounts the file system. No process may still be using it.
     pub(super) fn unmount(&self) -> io::Result<()> {
         if self.image.is_none() {
             return Ok(());
@@ -136,12 +138,12 @@ impl LiveDisk {
         self.root.join("data")
     }
 
-    /// Cuts the power: every later call fails, and data that was not synced is lost.
+    /// Simulates a power cut: all later I/O on the disk fails, and unsynced data is lost.
     pub(super) fn cut_power(&self) -> io::Result<()> {
         run_command("python3", &["-c".as_ref(), POWER_CUT_SCRIPT.as_ref(), self.root.as_os_str()])
     }
 
-    /// Restores the power after a cut. No process may use the disk.
+    /// Remounts the file system after a simulated power cut. No process may still be using the disk.
     pub(super) fn restore_power(&self) -> io::Result<()> {
         self.unmount()?;
         self.mount()
@@ -151,7 +153,7 @@ impl LiveDisk {
         self.root.join("filler")
     }
 
-    /// Fills the disk. A repeated call takes the space that has become free since.
+    /// Allocates all free space on the disk. Call it again to consume any space that has since been freed.
     pub(super) fn fill(&self) -> io::Result<()> {
         let file = File::options().append(true).create(true).open(self.filler_path())?;
         let free = statvfs(&self.root)?;
@@ -226,7 +228,7 @@ impl LiveDisk {
             file.sync_data()?;
             Ok(path.file_name().map(|name| format!("byte {offset} of {}", name.display())))
         };
-        // RocksDB creates and deletes files concurrently
+        // Tolerate a missing or empty file, because RocksDB creates and deletes files concurrently.
         flip().or_else(|error: io::Error| {
             if [io::ErrorKind::NotFound, io::ErrorKind::UnexpectedEof].contains(&error.kind()) {
                 Ok(None)

@@ -31,16 +31,16 @@ use crate::history::{ClientCall, Operation};
 use crate::report::{DriverReport, FaultSpan};
 use crate::workload::sdk::{CALL_TIMEOUT, ClientFault, DriverEnvironment, RunningDriver, SdkApplications};
 
-/// The client id under which the drivers' transactions are recorded.
+/// The client id under which the SDK driver processes' transactions are recorded.
 const DRIVERS_CLIENT_ID: u64 = 3_000;
 
-/// The drivers of a run. Dropping this value kills them.
+/// The driver processes that run the SDK under test. Dropping this value kills them.
 pub(super) struct LiveDrivers {
     applications: SdkApplications,
     environment: ProcessEnvironment,
 }
 
-/// The calls of drivers that have finished.
+/// The calls that the SDK driver processes made during a run, with a summary for the report.
 pub(super) struct DriverHistory {
     parties: [Party; 4],
     calls: Vec<SdkCall>,
@@ -48,7 +48,7 @@ pub(super) struct DriverHistory {
 }
 
 impl LiveDrivers {
-    /// Starts the drivers, their workload and their faults.
+    /// Starts the SDK driver processes and their workload, and begins injecting faults into them.
     pub(super) async fn start(
         command: &str,
         endpoints: Vec<String>,
@@ -91,8 +91,8 @@ impl LiveDrivers {
 }
 
 impl DriverHistory {
-    /// Checks the calls against the first `batches` batches of a node. Returns the drivers' transactions, which are
-    /// missing from the journal, or `None` if the log cannot be read.
+    /// Checks the SDK drivers' calls against a node's log, up to batch number `batches`. Returns the drivers'
+    /// submissions, which the journal does not record, or `None` if the log cannot be read.
     pub(super) async fn check(
         &self,
         node: &Client,
@@ -131,7 +131,8 @@ impl DriverHistory {
             for received in batch.transactions(&Limits::V1)? {
                 let (id, transaction) = (received.id(), received.transaction());
                 let is_own = transaction.body.signers.iter().all(|it| self.parties.contains(it));
-                // Drivers never change a policy, and a change has no signers.
+                // Exclude policy changes, which the SDK drivers never submit. They have no signers, so `is_own` is
+                // trivially true for them.
                 if is_own && received.policy_change().is_none() && !context.has_submitted(&id) {
                     let members = vec![canonical_bytes(&received).into()];
                     let call = ClientCall::Submission { members, ids: vec![id], responses: vec![None] };
@@ -152,7 +153,7 @@ impl DriverHistory {
 struct ProcessEnvironment {
     command: String,
     endpoints: Vec<String>,
-    /// Receives the standard error of all drivers.
+    /// The file to which every SDK driver's standard error is appended.
     log: PathBuf,
     context: Arc<ClientContext>,
     faults: Arc<Mutex<Vec<FaultSpan>>>,
@@ -181,7 +182,8 @@ impl DriverEnvironment for ProcessEnvironment {
     }
 }
 
-/// A driver in its own process group, so that signals also reach a driver that a shell or a wrapper script has started.
+/// An SDK driver that runs in its own process group, so that signals reach it even if a shell or wrapper script started
+/// it.
 struct ProcessGroup(DriverProcess);
 
 impl RunningDriver for ProcessGroup {
@@ -191,7 +193,7 @@ impl RunningDriver for ProcessGroup {
 
     fn signal(&self, signal: Signal) {
         if let Some(leader) = self.0.pid() {
-            // fails only if all processes have exited
+            // Ignore the result, because signalling fails only if every process in the group has exited.
             kill_process_group(leader, signal).unwrap_or_default();
         }
     }

@@ -39,7 +39,8 @@ pub enum Fault {
     DeafLeader,
     /// The leader is cut off from all nodes and clients.
     IsolateLeader,
-    /// A node's network cable is unplugged, so all its packets are dropped. Alternate injections target the leader.
+    /// A node's network cable is unplugged, so all its packets are dropped. The target is the leader or a random
+    /// member.
     PullCable,
     /// A node loses its network address: it cannot send, and cannot be reached.
     LoseAddress,
@@ -92,7 +93,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// Returns how many times this fault is injected in each round of all fault kinds.
+    /// Returns how many times this fault is injected in each cycle through all the enabled fault kinds.
     pub(super) const fn injections_per_round(self) -> usize {
         // acknowledged outcomes must survive a power cut at any point in time, so inject power cuts more often
         if matches!(self, Self::PowerCut | Self::PowerCutAll) { 4 } else { 1 }

@@ -1,4 +1,4 @@
-//! The network between processes: a proxy in front of each, and the state of every link.
+//! Injects network faults between processes, using a TCP proxy in front of each process.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
@@ -21,12 +21,12 @@ use super::network::{LinkEnd, LiveNetwork, ProcessAddresses};
 use crate::impairments::{Flow, FlowDirection, FlowProperties, Impairments};
 use crate::rng::SeededRng;
 
-/// Bytes read from a connection at once.
+/// The maximum number of bytes that a proxy reads from a connection at a time.
 const CHUNK_BYTES: usize = 64 * 1024;
 const SLOW_CHUNK_BYTES: usize = 4 * 1024;
-/// Number of chunks in flight in one direction of a connection.
+/// The maximum number of data chunks that a proxy buffers in one direction of a connection.
 const CHUNKS_IN_FLIGHT_MAX: usize = 1_024;
-/// Extra delay of a chunk that is lost and sent again.
+/// The delay that a proxy adds to simulate the retransmission of a lost packet.
 const RETRANSMISSION_DELAY: Duration = Duration::from_millis(200);
 /// Time between two attempts to connect to a process that is cut off.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(100);
@@ -36,13 +36,15 @@ const RECONNECT_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) struct LinkConditions {
     /// Minimum delay in milliseconds.
     pub(super) delay_ms: u64,
-    /// Largest additional delay in milliseconds; it differs per chunk, so connections overtake one another.
+    /// The maximum random extra delay, in milliseconds. It is drawn for each chunk of data, so messages on different
+    /// connections can be reordered.
     pub(super) jitter_ms: u64,
-    /// Share of chunks that are late because they were lost and sent again, in thousandths.
+    /// The simulated packet loss rate, in thousandths. Lost data is not dropped, but arrives after a retransmission
+    /// delay.
     pub(super) loss_per_mille: u32,
 }
 
-/// What a firewall rule does with the connections that it blocks.
+/// The action that a simulated firewall takes on a blocked connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FirewallAction {
     /// The connections stay open, but carry nothing.
@@ -64,7 +66,7 @@ struct LinksState {
     conditions: LinkConditions,
     /// The generated impairments, which identify each node by its [`slot_number`].
     impairments: Impairments,
-    /// Number of resets. Each one breaks all connections that were opened before it.
+    /// The number of injected connection resets so far. Incrementing it makes the proxies close all open connections.
     resets: u64,
 }
 
@@ -126,7 +128,7 @@ impl Links {
         }
     }
 
-    /// The network below the proxies.
+    /// Returns the underlying network (loopback or namespaces) that the proxies use.
     pub(super) fn network(&self) -> &LiveNetwork {
         &self.network
     }
@@ -144,7 +146,8 @@ impl Links {
         Ok(())
     }
 
-    /// Blocks the connections that `from` opens to `to`, including established ones. Those that `to` opens keep working.
+    /// Blocks new and established connections from `from` to `to`. Connections opened in the other direction keep
+    /// working.
     pub(super) fn block_connections(&self, from: LinkEnd, to: LinkEnd, action: FirewallAction) {
         self.state.send_modify(|state| {
             state.blocked.insert((from, to), action);
@@ -237,7 +240,8 @@ impl Links {
         let responses = self.forward_stream(connection, link_end, from, outbound_reader, inbound_writer);
         tokio::select! {
             () = async { tokio::join!(requests, responses); } => {}
-            // dropping the socket halves resets both connections
+            // Stop relaying on an injected reset or a firewall rejection. Dropping the socket halves resets both
+            // connections.
             _ = state.wait_for(|state| state.resets != resets || is_rejected(state)) => {}
         }
     }
@@ -284,7 +288,8 @@ impl Links {
         let arriving = async {
             while let Some((arrival, chunk)) = arriving.recv().await {
                 sleep_until(arrival).await;
-                // a chunk above the size limit holds up its connection, as a packet above the path's MTU does
+                // Stall the connection while the chunk exceeds the size limit, to simulate a packet that exceeds the
+                // path MTU.
                 let passes =
                     |state: &LinksState| is_open(state) && state.properties(connection, from).can_deliver(chunk.len());
                 let is_intact = state.wait_for(passes).await.is_ok();
@@ -293,7 +298,7 @@ impl Links {
                 }
             }
             if state.wait_for(is_open).await.is_ok() {
-                // the other side may already have closed
+                // Ignore a shutdown error, because the peer may already have closed the connection.
                 drop(output.shutdown().await);
             }
         };
@@ -315,7 +320,7 @@ impl Links {
         let mut buffer = vec![0; CHUNK_BYTES];
         let mut last_arrival = Instant::now();
         let properties = || self.state.borrow().properties(connection, from);
-        // a slow link delivers its data gradually
+        // Read smaller chunks on a bandwidth-limited link, so that data arrives gradually.
         let chunk_bytes = || match properties() {
             FlowProperties { bytes_per_second: Some(_), message_bytes_max: None, .. } => SLOW_CHUNK_BYTES,
             _ => CHUNK_BYTES,

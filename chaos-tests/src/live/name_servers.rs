@@ -1,4 +1,4 @@
-//! Two DNS servers inside the run's network namespaces, which can stop responding.
+//! Runs two DNS servers inside the test's network namespaces. Faults can make them stop responding.
 //!
 //! Processes use the system's resolver with its default timeouts. Each process starts in a mount namespace of its own, in
 //! which the resolver's configuration names only these servers. The host's configuration does not change.
@@ -18,7 +18,7 @@ use super::disk;
 use super::network::{LinkEnd, NAME_SERVERS};
 
 const DNS_PORT: u16 = 53;
-/// The maximum size of a DNS message over UDP. This and the following constants are from RFC 1035, section 4.
+/// The maximum size of a DNS message over UDP. RFC 1035, section 4, defines this limit and the message format.
 const MESSAGE_BYTES_MAX: usize = 512;
 const HEADER_BYTES: usize = 12;
 const TYPE_A_CLASS_IN: [u8; 4] = [0, 1, 0, 1];
@@ -45,7 +45,8 @@ struct NameServerState {
 }
 
 impl NameServers {
-    /// Starts the servers, and checks that a process can use them. The caller must be in the run's hub namespace.
+    /// Starts the DNS servers, and checks that a process can use them. The caller must be in the network namespace that
+    /// contains the proxies (the hub).
     pub(super) async fn start(directory: &Path) -> anyhow::Result<Self> {
         let directory = std::path::absolute(directory.join("resolver"))?;
         std::fs::create_dir_all(&directory)?;
@@ -116,13 +117,13 @@ fn respond(query: &[u8], records: &BTreeMap<String, Ipv4Addr>) -> Option<Vec<u8>
     let question = query.get(HEADER_BYTES..=offset + TYPE_A_CLASS_IN.len())?;
     let record = records.get(&labels.join("."));
     let resolved = record.filter(|_| question.ends_with(&TYPE_A_CLASS_IN));
-    // An authoritative response, with recursion desired and available.
+    // Set the DNS header flags for an authoritative response, with recursion desired and available.
     let flags = [0x85, 0x80 | if record.is_some() { 0 } else { NAME_ERROR }];
     let section_counts = [0, 1, 0, u8::from(resolved.is_some()), 0, 0, 0, 0];
     let mut response = [query.get(..2)?, &flags, &section_counts, question].concat();
     if let Some(address) = resolved {
         let (time_to_live, data_length) = (0_u32.to_be_bytes(), 4_u16.to_be_bytes());
-        // A record starts with the same name, type and class as its question.
+        // Reuse the question's bytes, because a DNS resource record starts with the same name, type and class.
         response.extend([question, &time_to_live, &data_length, &address.octets()].concat());
     }
     Some(response)

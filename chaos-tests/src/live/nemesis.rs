@@ -62,8 +62,8 @@ pub(super) struct LiveNemesis<'a> {
 }
 
 impl LiveNemesis<'_> {
-    /// Injects at least one fault, and continues while `keep_going` returns `true`. Each round injects every kind, in
-    /// random order.
+    /// Injects at least one fault, and continues while `keep_going` returns `true`. Cycles through all of `kinds`, in a
+    /// new random order each time.
     pub(super) async fn run(&mut self, kinds: &[Fault], keep_going: impl Fn(&ClientContext) -> bool) {
         let mut remaining: Vec<Fault> = Vec::new();
         while !kinds.is_empty() && (self.fault_spans.lock().is_empty() || keep_going(&self.context)) {
@@ -113,7 +113,8 @@ impl LiveNemesis<'_> {
         }
     }
 
-    /// Sometimes disturbs the network before another fault, with one of the requested kinds.
+    /// Randomly decides whether to start a network fault, chosen from `kinds`, that stays active during the fault
+    /// `kind`.
     async fn maybe_start_overlapping_fault(&mut self, kind: Fault, kinds: &[Fault]) {
         // exclude `LoseAddress`: a process that restarts without its address cannot listen, and correctly exits
         let network_faults = |kind: &Fault| kind.disturbs_network() && *kind != Fault::LoseAddress;
@@ -127,7 +128,7 @@ impl LiveNemesis<'_> {
         }
     }
 
-    /// Undoes all network faults, and closes the span of the overlapping fault, if any.
+    /// Undoes all network faults. If a network fault was running alongside another fault, records its end time.
     fn heal_network(&mut self) -> anyhow::Result<()> {
         let healed = self.links.heal().context("healing the network");
         if let Some((span_index, overlapping, detail)) = self.overlapping_fault.take() {

@@ -20,16 +20,16 @@ use namespaces::Namespaces;
 
 use super::cli_name;
 
-/// One end of a link.
+/// An endpoint of a network link: a node, a validator, the prover or the clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum LinkEnd {
-    /// All clients, which share one end.
+    /// All clients, which are treated as a single network endpoint.
     Clients,
     /// The node in the given slot.
     Node(usize),
     /// The validator with the given index.
     Validator(usize),
-    /// The prover's side of a link.
+    /// The prover process.
     Prover,
 }
 
@@ -44,7 +44,7 @@ impl fmt::Display for LinkEnd {
     }
 }
 
-/// The network to use.
+/// The kind of network that connects the test cluster's processes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum NetworkChoice {
     /// Namespaces if they can be created, otherwise loopback.
@@ -94,7 +94,8 @@ impl LiveNetwork {
         }
     }
 
-    /// Moves this thread, and all threads that it starts later, to the network that has all proxies.
+    /// Moves this thread, and all threads that it starts later, into the network namespace in which the proxies listen.
+    /// Does nothing on loopback.
     pub(super) fn enter(&self) -> io::Result<()> {
         match self {
             Self::Loopback(_) => Ok(()),

@@ -28,8 +28,8 @@ pub(super) async fn start(access: &Access, rng: SeededRng, started_at: Instant) 
     Box::pin(PolicyWorkload::start(environment)).await.context("starting the clients that rotate keys")
 }
 
-/// Checks the history against the first `batches` batches of a node. Returns the workload's operations, which are
-/// missing from the journal, and writes them into the directory.
+/// Checks the key rotation workload's history against a node's log, up to batch number `batches`. Returns the
+/// workload's operations, which the journal does not record, and writes them to `policies.jsonl` in `directory`.
 pub(super) async fn check(
     workload: PolicyWorkload,
     node: &Client,
@@ -38,7 +38,7 @@ pub(super) async fn check(
     findings: &mut CheckResults,
 ) -> anyhow::Result<Vec<Operation>> {
     let (history, mut log) = (workload.into_history(), Vec::new());
-    // Only the evidence shows which copy of a transaction was sequenced.
+    // Read the evidence stream, because only it shows which differently signed copy of a transaction was sequenced.
     let mut evidence = node.evidence(1).await?;
     while log.len() < batches {
         let record = timeout(STREAM_TIMEOUT, evidence.next()).await.context("the evidence stream timed out")?;

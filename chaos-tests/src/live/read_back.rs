@@ -18,7 +18,7 @@ use crate::history::{ClientCall, Operation};
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time without any message after which an update stream is considered failed.
 pub(super) const STREAM_TIMEOUT: Duration = Duration::from_secs(20);
-/// The largest clock error in a run, in milliseconds. A single clock may exceed it.
+/// The maximum clock skew of a majority of the nodes, in milliseconds. A single node's clock may be further off.
 pub(super) const CLOCK_SKEW_MS_MAX: u64 = 10_000;
 /// Number of receipts to verify per node.
 const RECEIPTS_PER_NODE: usize = 12;
@@ -164,8 +164,8 @@ pub(super) fn describe_transactions(records: &[OutcomeRecord]) -> String {
     }
 }
 
-/// Checks that log time is never far in the future. It should not be, because a majority of the clocks are off by only
-/// a few seconds.
+/// Checks that no batch's log time is far in the future. Log time follows the majority of the nodes' clocks, which are
+/// off by at most a few seconds.
 pub(super) fn check_log_time(reported: &[ReportedBatch], findings: &mut CheckResults) {
     findings.count_checks(Property::LogTime, reported.len());
     let latest = SystemClock.unix_millis().saturating_add(CLOCK_SKEW_MS_MAX);

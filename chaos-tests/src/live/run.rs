@@ -45,7 +45,8 @@ const DURATION_FACTOR_MAX: u32 = 4;
 pub struct LiveOptions {
     /// The `seriatim` binary.
     pub binary: PathBuf,
-    /// Determines the sequence of faults. Their targets and the clients' calls also depend on the processes' timing.
+    /// The random seed that determines the sequence of faults. Fault targets and client calls also depend on process
+    /// timing.
     pub seed: u64,
     /// How long faults are injected.
     pub duration: Duration,
@@ -65,13 +66,14 @@ pub struct LiveOptions {
     pub clients: usize,
     /// The clients' workloads.
     pub workloads: Vec<ClientWorkload>,
-    /// The shell command that starts a driver, if applications on the settlement API take part.
+    /// The shell command that starts a driver (a process that runs the SDK under test), or `None` to run without
+    /// drivers.
     pub driver: Option<String>,
-    /// The kinds of faults.
+    /// The kinds of faults to inject.
     pub faults: Vec<Fault>,
     /// The network between the processes.
     pub network: NetworkChoice,
-    /// The emulated sites. Clients and the prover are at the first one.
+    /// The emulated sites and the links between them. The clients and the prover run at the first site.
     pub topology: relay::Topology,
     /// Directory for data, logs and histories.
     pub directory: PathBuf,
@@ -79,7 +81,7 @@ pub struct LiveOptions {
     pub command: String,
 }
 
-/// Called with progress messages, one line each.
+/// A callback that receives one-line progress messages.
 pub type ProgressLog<'a> = &'a (dyn Fn(&str) + Sync);
 
 /// An error that prevented a run from producing a report.
@@ -142,7 +144,8 @@ async fn run_cluster(
         with_disk_faults: disks_missing.is_none(),
     };
     progress(&format!("starting {} nodes and {} validators", options.nodes, options.validators));
-    // the first poll installs the handlers, so that a signal during the start leaves nothing mounted
+    // Poll once to install the signal handlers now, so that an interrupt during startup does not leave file systems
+    // mounted.
     let mut interruption = std::pin::pin!(await_interrupt());
     anyhow::ensure!(futures::poll!(&mut interruption).is_pending(), "interrupted");
     let mut cluster = LiveCluster::start(&plan, &links).await?;
@@ -182,7 +185,8 @@ async fn await_interrupt() {
     }
 }
 
-/// The requested faults that this machine permits. Adds the reasons for all others to `skipped`.
+/// Returns the requested faults that can be injected in this run. For each other requested fault, adds the reason to
+/// `skipped`.
 fn supported_faults(
     options: &LiveOptions,
     no_disks: Option<&str>,

@@ -23,7 +23,8 @@ use crate::history::{ClientCall, Operation};
 use crate::recording::RecordingNode;
 use crate::workload::SwapTraders;
 
-/// The tested strategies; each has its own party. `naive` is missing, because it is expected to lose races.
+/// The SDK contention strategies under test, each used by a separate party. `naive` is excluded, because it is expected
+/// to fail under contention.
 const STRATEGIES: [&str; 8] =
     ["serial", "split", "batching:20", "per-position:5", "bookkeeping:5", "shards:8:5", "p99:8:5", "command"];
 /// Number of concurrent settlements per strategy.
@@ -37,7 +38,7 @@ const PROPOSAL_VALIDITY_MS: u64 = 3_600_000;
 /// How long the first settlement after the last fault may take.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A party that sells, with its strategy.
+/// A selling party and the SDK contention strategy that it uses.
 #[derive(Debug)]
 struct LiveSeller {
     name: &'static str,
@@ -53,7 +54,7 @@ struct TraderResults {
     not_settled: BTreeMap<TermsId, String>,
 }
 
-/// The sellers, and the one party that buys from all of them.
+/// The traders that exercise the SDK's contention strategies: one seller per strategy, and a single buyer.
 #[derive(Debug)]
 pub(super) struct StrategyTraders {
     client: Client,
@@ -66,7 +67,8 @@ pub(super) struct StrategyTraders {
 }
 
 impl StrategyTraders {
-    /// Issues the initial positions and opens the strategies, which use this client with these nodes.
+    /// Issues the traders' initial positions and creates their contention strategies, which submit to `nodes` through a
+    /// client built from `client`.
     pub(super) async fn open(
         context: &Arc<ClientContext>,
         client: ClientBuilder,
@@ -189,9 +191,11 @@ impl StrategyTraders {
 }
 
 impl TraderResults {
-    /// Compares the results with the journal, whose outcomes another check verifies against the log. Transactions at or
-    /// after `log_size_before_retries` may have been retried after the run, so they do not contradict a failed
-    /// settlement.
+    /// Compares the settlement results that the SDK reported with the outcomes in the journal, which another check
+    /// verifies against the log.
+    ///
+    /// A commit at or after log position `log_size_before_retries` does not contradict a reported failure, because the
+    /// test harness may have resubmitted the transaction after the run.
     fn check(&self, operations: &[Operation], log_size_before_retries: Sequence, findings: &mut CheckResults) {
         let known = order::acknowledged_outcomes(operations);
         let commit_position = |id: &TransactionId| {
@@ -232,7 +236,8 @@ pub(super) fn recording_client(
         .connect()?)
 }
 
-/// Compares the swap traders' books with the journal, whose outcomes another check verifies against the log.
+/// Compares the swap traders' own records with the committed transactions in the journal. Another check verifies the
+/// journal against the log.
 pub(super) fn check_swaps(
     swaps: &SwapTraders,
     operations: &[Operation],

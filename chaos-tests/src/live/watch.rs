@@ -18,7 +18,7 @@ use crate::report::{NodeStatusSample, NodeTimeline};
 
 /// Time between two polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// A node that takes longer to connect or to respond is shown as down.
+/// How long a node may take to accept a connection or to respond before the report shows it as down.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Polls each node in a task of its own, so that a frozen node does not delay the others.
@@ -48,7 +48,8 @@ impl StatusWatcher {
 struct StatusPoller {
     access: Access,
     channel: Option<Channel>,
-    /// False once the node has refused the admin API. The client API shows the leader, but not the term or the health.
+    /// Whether to poll the admin API. Cleared when the node denies access. The poller then falls back to the client
+    /// API, which reports the leader but not the term or health.
     has_admin_access: bool,
 }
 

@@ -83,7 +83,7 @@ impl RunningWorkloads {
         })
     }
 
-    /// Starts this many monitored clients whose only endpoint is the load balancer.
+    /// Starts `count` clients that connect only through the load balancer, and registers them with `monitor`.
     pub(super) fn start_load_balanced_clients(
         &mut self,
         balancer: &Access,

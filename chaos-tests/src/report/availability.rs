@@ -59,7 +59,8 @@ pub(super) fn outages(operations: &[Operation], tracks: &[NodeTimeline], load_pe
     let pauses = times.iter().zip(&times[1..]).filter(|(begin, end)| end.saturating_sub(**begin) > PAUSE_MAX);
     let mut outages: Vec<_> =
         pauses.map(|(begin, end)| Outage { node: None, begin: begin.as_secs_f64(), end: end.as_secs_f64() }).collect();
-    // An outage that outlasts the load continues until the next commit, or to the end of the run.
+    // If the cluster was still unavailable when the workloads stopped, extend the outage to the next commit or to the
+    // end of the run.
     if let Some(last) = outages.last_mut().filter(|last| last.end >= load_period.end.as_secs_f64()) {
         let next = commits.filter(|at| *at >= load_period.end).min().map(|at| at.as_secs_f64());
         last.end = next.or_else(|| Some(tracks.first()?.points.last()?.at)).unwrap_or(last.end);

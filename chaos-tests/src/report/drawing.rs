@@ -11,7 +11,7 @@ const RIGHT_MARGIN: f64 = 20.0;
 const AXIS_HEIGHT: f64 = 26.0;
 /// Space between two rows.
 const ROW_GAP: f64 = 14.0;
-/// Height of one lane of bars.
+/// The height of one row of bars, in SVG units.
 const LANE_HEIGHT: f64 = 15.0;
 
 /// Escapes text for HTML.
@@ -38,9 +38,9 @@ pub(super) struct TimeSeries {
 /// The vertical scale of a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum AxisScale {
-    /// Equal steps, starting at zero.
+    /// A linear scale that starts at zero.
     Linear,
-    /// Powers of ten, starting at one.
+    /// A base-10 logarithmic scale that starts at one.
     Logarithmic,
 }
 
@@ -54,7 +54,7 @@ pub(super) struct Svg {
 }
 
 impl Svg {
-    /// An empty drawing that covers this many seconds.
+    /// Creates an empty drawing whose time axis runs from zero to `seconds`.
     pub(super) fn new(seconds: f64, bands: Vec<Bar>) -> Self {
         Self { seconds: seconds.max(1.0), body: String::new(), bottom: 4.0, bands }
     }
@@ -158,7 +158,7 @@ impl Svg {
         self.bottom = top + LANE_HEIGHT;
     }
 
-    /// Adds a heading above a group of lanes.
+    /// Adds a heading above the next group of rows.
     pub(super) fn add_heading(&mut self, text: &str) {
         self.bottom += ROW_GAP + 12.0;
         let y = self.bottom;

@@ -209,7 +209,7 @@ fn timeline_svg(report: &LiveReport) -> String {
     drawing.add_heading("Nodes");
     for track in &report.tracks {
         let (bars, terms) = state_bars(track, report.seconds);
-        // An endpoint's address can be too long for the margin.
+        // For `chaos check`, label the row with the node id, because the endpoint's address may not fit in the margin.
         let id = track.points.iter().rfind(|point| point.node > 0).filter(|_| report.setting.cluster.is_some());
         drawing.add_lane(&id.map_or_else(|| track.name.clone(), |point| format!("node {}", point.node)), &bars, &terms);
     }
@@ -238,7 +238,7 @@ fn state_bars(track: &NodeTimeline, seconds: f64) -> (Vec<Bar>, Vec<f64>) {
         left.state == right.state && left.node == right.node && left.term == right.term
     };
     let mut bars: Vec<Bar> = Vec::new();
-    // a slot is not shown as down before any node has occupied it
+    // Skip the samples from before the node first started, so that an unused spare is not shown as down.
     let first_seen =
         track.points.iter().position(|point| point.term > 0 || point.leader > 0).unwrap_or(track.points.len());
     for group in track.points.get(first_seen..).unwrap_or_default().chunk_by(same) {

@@ -30,7 +30,7 @@ const STREAM_BUFFER_CAPACITY: usize = 64;
 /// Falsifies a batch record on its way from a node.
 pub type RecordTamper = fn(Bytes) -> Bytes;
 
-/// The connection from one address to a node.
+/// A client's connection to one node's API over the simulated network.
 #[derive(Clone)]
 pub struct SimNodeApi {
     network: SimNetwork,
@@ -134,7 +134,8 @@ impl SimNodeApi {
         Ok(ReceiverStream::new(arrived).boxed())
     }
 
-    /// The messages that a client sends in a stream, as they arrive at the node. Ends if the connection breaks.
+    /// Carries a client's stream of requests to the node over the simulated network. Yields an error if the connection
+    /// breaks.
     fn relay_requests(
         self,
         sent: mpsc::Receiver<wire::SubmitRequest>,
@@ -267,7 +268,8 @@ impl LedgerApi for SimNodeApi {
             let (outgoing, sent) = mpsc::channel(STREAM_BUFFER_CAPACITY);
             let (results, responses) = mpsc::channel(STREAM_BUFFER_CAPACITY);
             let requests = access.clone().relay_requests(sent);
-            // the relay outlives a crash, and must not keep the node's replica alive
+            // Give the task that relays responses only a weak reference. That task outlives a crash, and must not keep
+            // the node's replica alive.
             let api = Arc::new(api);
             let running = Arc::downgrade(&api);
             drop(group.spawn(async move { api.pipeline(None, requests, results, Default::default()).await }));

@@ -1,8 +1,8 @@
 //! Simulates the archive of a pruning ledger, by running the production backup job and archive reader on simulated
 //! nodes and storage.
 //!
-//! The writer's claim and expiry are simulated in `cli/backup/src/model.rs` instead. Backfill from snapshots is not
-//! simulated, because it needs RocksDB.
+//! The claim that restricts a repository to one writer, and the expiry of old backups, are simulated separately in
+//! `cli/backup/src/model.rs`. Backfill from snapshots is not simulated, because it needs RocksDB.
 
 mod store;
 mod source;
@@ -83,7 +83,7 @@ impl SimArchive {
         self.is_running.send_if_modified(|was_running| std::mem::replace(was_running, is_running) != is_running);
     }
 
-    /// Changes how the storage treats requests.
+    /// Sets whether requests to the simulated object storage succeed or fail.
     pub fn set_storage(&self, condition: StoreCondition) {
         self.world.record(&TraceEvent::Note(&format!("the archive's storage is {condition:?}")));
         self.store.set_condition(condition);

@@ -1,8 +1,7 @@
 //! Bugs injected into the simulated environment, which the checks must detect. They do not change the production code.
 //!
-//! Each bug models a disk, store, validator or client library that breaks its contract, as production code below or
-//! beside the seams could. A bug's definition specifies the check that must detect it, so an incidental symptom does
-//! not count as detection.
+//! Each bug makes a disk, store, validator or client library break its contract, as its production counterpart could. A
+//! bug's definition specifies the check that must detect it, so an incidental symptom does not count as detection.
 
 use sequencer::NodeId;
 
@@ -37,8 +36,8 @@ macro_rules! define_bugs {
                 match self { $(Self::$name => &[$(Property::$property),+],)+ }
             }
 
-            /// Returns the messages of the product's own checks that stop a node because of this bug. Such a stop
-            /// counts as detection.
+            /// Returns the error messages with which a node may stop when its own checks find this bug. Stopping with
+            /// one of these messages counts as detection.
             #[must_use]
             pub const fn stopped_by(self) -> &'static [&'static str] {
                 match self { $(Self::$name => &[$($words)?],)+ }

@@ -93,12 +93,12 @@ pub(super) struct ByzantineProver {
 }
 
 impl ByzantineProver {
-    /// Submits forged attestations until it is stopped. Each round reads from the ledger which of them have been
-    /// sequenced.
+    /// Periodically submits forged attestations until the task is stopped. Each attempt first reads which of the
+    /// earlier forgeries have been sequenced.
     pub(super) async fn run(self) {
         loop {
             sleep(FORGERY_INTERVAL).await;
-            // a failed attempt is repeated in the next round
+            // Ignore a failure, because the next iteration retries.
             drop(self.submit_forgery().await);
         }
     }
@@ -117,7 +117,8 @@ impl ByzantineProver {
             .map(|original| &original.attestation.findings)
             .find(|original| is_next(original.statement.first_batch));
         let Some(mut findings) = original.cloned() else { return Ok(()) };
-        // the first attestation of a chain has no predecessor, and neither has the copied one
+        // Chain the forgery to this prover's previous attestation. The first forgery needs no change, because it copies
+        // an attestation that has no predecessor.
         if let Some(last) = last {
             findings.predecessor = last.hash();
         }

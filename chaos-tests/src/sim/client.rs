@@ -35,14 +35,14 @@ const ATTEMPTS_MAX: usize = 5;
 const HOLDINGS_MAX: usize = 10_000;
 /// Longest timeout of an attempt.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Share of clients that use the client library, in thousandths.
+/// The probability, in thousandths, that a simulated client uses the client library instead of calling nodes directly.
 const LIBRARY_PER_MILLE: u32 = 400;
-/// Share of the library's clients that submit everything over one stream, in thousandths.
+/// The probability, in thousandths, that a user of the client library sends all its submissions over one stream.
 const STREAMS_PER_MILLE: u32 = 500;
 /// Deadline of the library's calls.
 const LIBRARY_DEADLINE: Duration = Duration::from_secs(3);
 
-/// The client library, in one of the two ways in which applications use it.
+/// A connection through the client library, which submits either with separate calls or over a single stream.
 #[derive(Debug, Clone)]
 enum Library {
     /// One call per submission.
@@ -61,7 +61,7 @@ pub struct SimClient {
     cluster: SimCluster,
     history: Recorder,
     market: WorkloadMarket,
-    /// `None` if the client calls the nodes directly.
+    /// The client library connection used for submissions, or `None` if this client calls the nodes directly.
     library: Option<Library>,
     bug: Option<EnvironmentBug>,
 }
@@ -108,7 +108,8 @@ impl SimClient {
             } else if self.world.chance(10) {
                 self.submit_forgery().await;
             } else {
-                // Concurrent submissions share bundles, and spend each other's outputs within a bundle.
+                // Sometimes send a burst of concurrent submissions, so that they share a bundle and spend each other's
+                // outputs within it.
                 let burst = if self.world.chance(200) { self.world.between(2..=6) } else { 1 };
                 let submissions = (0..burst).flat_map(|_| self.market.draw());
                 join_all(submissions.map(|members| self.submit(members))).await;
@@ -249,7 +250,8 @@ impl SimClient {
         }
     }
 
-    /// Creates the market's registers and its hot position, before any other call.
+    /// Issues the initial positions for the register and shared-position workloads. Must be called before the clients
+    /// start.
     pub async fn prepare_market(&self, deadline: Instant) {
         for transaction in self.market.setup_transactions() {
             let bytes = vec![Bytes::from(transaction.encode())];

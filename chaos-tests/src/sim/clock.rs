@@ -10,7 +10,8 @@ use crate::sim::world::Simulation;
 
 /// The time at which simulations usually begin: 2027-01-15T08:00:00Z.
 pub(super) const EPOCH_MILLIS: i64 = 1_800_000_000_000;
-/// Clocks stop drifting after this time. In a run of an hour, a majority would otherwise be off by more than a transaction's validity.
+/// How long clocks drift after the simulation starts, in milliseconds. Without this limit, a one-hour run would skew
+/// most clocks by more than a transaction's validity period.
 const DRIFT_PERIOD_MS: i64 = 300_000;
 
 /// One machine's wall clock.

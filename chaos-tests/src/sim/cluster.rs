@@ -42,7 +42,7 @@ use crate::workload::decode_transactions;
 
 /// Number of spare nodes, which can replace others.
 const SPARE_NODES: u64 = 3;
-/// Number of addresses that no node has at first.
+/// The number of initially unused network addresses to which nodes can be moved.
 const SPARE_ADDRESSES: u64 = 2;
 
 pub(super) const CLUSTER_NAME: &str = "simulated";
@@ -67,7 +67,7 @@ pub enum ProverBehaviour {
     Byzantine,
 }
 
-/// The parts and settings of a cluster.
+/// The size and configuration of a simulated cluster.
 #[derive(Debug, Clone)]
 pub struct ClusterOptions {
     /// Number of voting nodes.
@@ -221,7 +221,7 @@ impl SimCluster {
         self.0.identity
     }
 
-    /// Returns the ids of the nodes in service.
+    /// Returns the ids of the nodes in service, which excludes unused spares and removed nodes.
     pub fn nodes(&self) -> Vec<NodeId> {
         self.0.in_service.lock().iter().copied().collect()
     }
@@ -277,13 +277,13 @@ impl SimCluster {
         *self.machine(id).address.lock() = address;
     }
 
-    /// The nodes that were replaced.
+    /// Returns the ids of the nodes that have been removed from the cluster.
     pub(super) fn removed_nodes(&self) -> Vec<NodeId> {
         let (in_service, spare_nodes) = (self.nodes(), self.0.spare_nodes.lock().clone());
         self.all_nodes().into_iter().filter(|id| !in_service.contains(id) && !spare_nodes.contains(id)).collect()
     }
 
-    /// The running replica of the node in service at an address.
+    /// Returns the replica of the node at `address`, if that node is in service and running.
     pub(super) fn replica_at(&self, address: &Address) -> Option<Replica> {
         let id = self.nodes().into_iter().find(|id| self.address(*id) == *address)?;
         self.replica(id).map(|(_, replica)| replica)
@@ -341,7 +341,7 @@ impl SimCluster {
         self.machine(id).process().integrity.clone()
     }
 
-    /// Whether a node runs on intact tables, and knows of no corruption in them.
+    /// Returns whether a node is running, its tables are not corrupt, and it has not recorded any table corruption.
     #[must_use]
     pub fn is_intact(&self, id: NodeId) -> bool {
         !self.disk(id).is_corrupt() && self.replica(id).is_some_and(|(_, it)| !it.integrity().has_corrupt_tables())
@@ -352,7 +352,8 @@ impl SimCluster {
         &self.0.options.provers
     }
 
-    /// Whether pruning may leave a prover behind, because it is a spare or the ledger began before protocol 10.
+    /// Returns whether the ledger may prune batches that a prover has not checked yet. This can happen if there are
+    /// several provers, or if the ledger began before protocol 10.
     pub(super) fn may_prune_ahead_of_provers(&self) -> bool {
         self.0.options.protocol < Protocol::PRUNING_WAITS || self.provers().len() > 1
     }

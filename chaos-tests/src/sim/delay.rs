@@ -19,12 +19,12 @@ pub(super) struct ResponseDelay {
 }
 
 impl ResponseDelay {
-    /// Starts without any delay.
+    /// Creates a response delay that is initially zero.
     pub(super) fn new(world: &Simulation) -> Self {
         Self { world: world.clone(), delay: Arc::new(Mutex::new(Duration::ZERO..=Duration::ZERO)) }
     }
 
-    /// Sets the delay; returns false if that changes nothing.
+    /// Sets the range of delays. Returns false if the range is unchanged.
     pub(super) fn set(&self, delay: RangeInclusive<Duration>) -> bool {
         std::mem::replace(&mut *self.delay.lock(), delay.clone()) != delay
     }

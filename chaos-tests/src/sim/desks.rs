@@ -1,4 +1,4 @@
-//! Firms that settle through desks, on a simulated cluster.
+//! Simulates firms that settle payments and trades through desks on a simulated cluster.
 //!
 //! ```text
 //! orders ─► callers ─► desks, the wallet ─► venue (a cluster, and those that are restored from it) ─► books

@@ -24,10 +24,11 @@ pub use log::LogMedium;
 use crate::sim::bugs::EnvironmentBug;
 use crate::sim::world::{Simulation, TraceEvent};
 
-/// The size that every scrub item reports, so that scrubbing takes some virtual time.
+/// The size in bytes reported for each item that the background integrity scrub checks, so that scrubbing takes some
+/// virtual time.
 const SCRUB_ITEM_BYTES: u64 = 1 << 20;
 
-/// One node's storage. Clones are the same disk.
+/// The simulated disk of one node. Clones refer to the same disk.
 #[derive(Debug, Clone)]
 pub struct SimDisk {
     world: Simulation,
@@ -47,7 +48,7 @@ pub enum CrashPoint {
     TruncateOrPurge,
 }
 
-/// A part of a disk.
+/// Selects either the Raft log or the state tables on a simulated disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskPart {
     /// The Raft log with its vote.
@@ -56,7 +57,8 @@ pub enum DiskPart {
     Tables,
 }
 
-/// The faults and the speed of a disk. Shared with the disk, so that the nemesis can change them.
+/// A shared handle to a simulated disk's injected faults and sync latency, through which the fault injector changes
+/// them.
 #[derive(Debug, Clone)]
 pub struct DiskConditions {
     world: Simulation,
@@ -66,26 +68,26 @@ pub struct DiskConditions {
 #[derive(Debug, Clone)]
 struct DiskConditionsState {
     sync_latency: RangeInclusive<Duration>,
-    /// Number of writes and syncs until the disk fails; `None` if it is not to fail.
+    /// The number of writes and syncs left before the disk fails, or `None` if no failure is scheduled.
     operations_until_failure: Option<u64>,
-    /// The part whose next sync fails.
+    /// The part of the disk (log or tables) whose next sync will fail, if any.
     failing_sync: Option<DiskPart>,
-    /// Set while no write fits. Survives restarts.
+    /// The injected disk-full fault, if one is active. The fault survives node restarts.
     full: Option<DiskFull>,
     /// Whether a write or sync has failed since the node started: every later write fails too.
     poisoned: bool,
-    /// Set if the log is corrupt. Survives restarts.
+    /// The injected corruption of the Raft log, if any. The corruption survives node restarts.
     log_corruption: Option<LogCorruption>,
 }
 
-/// The disk is full.
+/// An injected fault that makes writes fail because the disk is full.
 #[derive(Debug, Clone, Copy)]
 struct DiskFull {
     /// Whether a write has already failed because the disk is full.
     was_hit: bool,
 }
 
-/// Some reads of the log fail with a wrong checksum.
+/// An injected fault that makes some reads of the Raft log fail with a checksum error.
 #[derive(Debug, Clone, Copy)]
 struct LogCorruption {
     /// Whether a read has already failed because of the corruption.
@@ -110,7 +112,7 @@ impl DiskConditions {
         self.conditions.lock()
     }
 
-    /// Sets how long syncs of the log take from now on; returns false if that changes nothing.
+    /// Sets the latency range of future log syncs. Returns false if the range is unchanged.
     pub fn set_sync_latency(&self, sync_latency: RangeInclusive<Duration>) -> bool {
         std::mem::replace(&mut self.state().sync_latency, sync_latency.clone()) != sync_latency
     }
@@ -124,7 +126,8 @@ impl DiskConditions {
         }
     }
 
-    /// Makes the next sync of this part fail: some of the writes become durable, and the node cannot know which.
+    /// Makes the next sync of `part` fail. Some of the pending writes still become durable, but the node cannot know
+    /// which.
     pub fn fail_sync(&self, part: DiskPart) {
         self.state().failing_sync = Some(part);
     }
@@ -160,7 +163,8 @@ impl DiskConditions {
         self.state().sync_latency.clone()
     }
 
-    /// Called before a log entry is read. In a corrupt log, every eighth entry is unreadable.
+    /// Returns a checksum error if the log entry at `index` is unreadable. In a corrupt log, every eighth entry is
+    /// unreadable.
     fn check_read(&self, disk: &str, index: u64) -> Result<(), StorageFault> {
         let mut conditions = self.state();
         let Some(log_corruption) = conditions.log_corruption.as_mut().filter(|_| index % 8 == 3) else {
@@ -214,7 +218,7 @@ fn write_error(disk: &str, kind: io::ErrorKind) -> StorageFault {
 }
 
 impl SimDisk {
-    /// An empty disk.
+    /// Creates an empty simulated disk.
     #[must_use]
     pub fn new(world: &Simulation, name: &str, bug: Option<EnvironmentBug>) -> Self {
         let conditions = DiskConditions::new(world);
@@ -234,7 +238,8 @@ impl SimDisk {
         (self.log.open(), self.kv.open_store())
     }
 
-    /// Like [`Self::open`], but leaves it to the node to open or repair its tables.
+    /// Clears transient faults, and returns the log engine and the unopened table volume, so that the node can open or
+    /// repair its tables itself.
     pub fn mount(&self) -> (Arc<dyn LogEngine>, Arc<dyn KvVolume>) {
         self.conditions().clear_transient_faults();
         (self.log.open(), Arc::new(self.kv.clone()))
@@ -250,7 +255,7 @@ impl SimDisk {
         self.kv.corrupt(file, corruption);
     }
 
-    /// How often [`Self::corrupt_tables`] was called.
+    /// Returns the number of corruptions that have been injected into the tables and their snapshots.
     pub fn table_corruptions(&self) -> u32 {
         self.kv.corruption_count()
     }
@@ -276,7 +281,8 @@ impl SimDisk {
         self.kv.wipe();
     }
 
-    /// Restores the content that the disk had at the previous call, like an old backup. Its node must not be running.
+    /// Rolls the disk back to the content saved by the previous call of this method, and saves the replaced content for
+    /// the next call. The disk's node must not be running.
     pub fn roll_back(&self) {
         self.log.roll_back();
         self.kv.roll_back();
@@ -290,7 +296,7 @@ impl SimDisk {
         copy
     }
 
-    /// Replaces the content with what is durable on another disk. Its node must not be running.
+    /// Replaces this disk's content with the durable content of `other`. This disk's node must not be running.
     pub fn fill_from(&self, other: &Self) {
         self.log.fill_from(&other.log);
         self.kv.fill_from(&other.kv);
@@ -322,7 +328,7 @@ impl SimDisk {
     }
 }
 
-/// Draws how many of the unsynced writes survive.
+/// Draws the number of unsynced writes that survive a power cut or a failed sync.
 fn surviving_write_count(world: &Simulation, unsynced_count: usize) -> usize {
     let unsynced_count = u64::try_from(unsynced_count).expect("counts fit in 64 bits");
     usize::try_from(world.between(0..=unsynced_count)).expect("the result is at most the number of writes")

@@ -20,11 +20,11 @@ use crate::sim::swaps::recorded_client;
 use crate::sim::world::Simulation;
 use crate::workload::{EdgeCase, EdgeCaseFault, EdgeClient};
 
-/// Distinguishes this module's random stream from the others of the same seed.
+/// A constant that is XORed with the seed to give the edge cases their own random stream.
 const RNG_STREAM: u64 = u64::from_be_bytes(*b"extremes");
 /// The edge-case client's id in the recorded history.
 const CLIENT_ID: u64 = 101;
-/// The share of ledgers with provers or pruning that get the client, in thousandths.
+/// The probability, in thousandths, that a run with provers or pruning includes the edge-case client.
 const CLIENT_PER_MILLE: u32 = 600;
 /// The share of provers that are slow, in thousandths.
 const SLOW_PROVER_PER_MILLE: u32 = 400;
@@ -35,7 +35,7 @@ const THROTTLING_PAUSE: RangeInclusive<Duration> = Duration::from_millis(100)..=
 /// The range of a slow prover's occasional long pauses. The upper end exceeds the shortest retention period.
 const LONG_PAUSE: RangeInclusive<Duration> = Duration::from_secs(3)..=Duration::from_secs(15);
 
-/// The edge conditions that were drawn for one seed.
+/// The unusual conditions chosen for one seed: an optional edge-case client, and possibly slow provers.
 #[derive(Debug)]
 pub(super) struct EdgeConditions {
     rng: SeededRng,
@@ -61,12 +61,12 @@ impl EdgeConditions {
         Self { rng, client, may_slow_provers: options.faults }
     }
 
-    /// The client's address, if there is a client.
+    /// Returns the edge-case client's address, or `None` if this run has no such client.
     pub(super) fn address(&self) -> Option<Address> {
         self.client.as_ref().map(|_| address())
     }
 
-    /// Starts the tasks, which end at this virtual time.
+    /// Spawns the tasks that run the edge-case client and throttle provers. The tasks stop at the virtual time `until`.
     pub(super) fn start(self, world: &Simulation, provers: &Provers, until: Duration) -> Vec<JoinHandle<()>> {
         let Self { rng, client, may_slow_provers } = self;
         let duration = until.saturating_sub(world.now());

@@ -1,4 +1,4 @@
-//! The kinds of faults of a simulation.
+//! The kinds of faults that a simulation can inject.
 
 use clap::ValueEnum;
 
@@ -16,8 +16,7 @@ pub enum SimFault {
     CrashInWrite,
     /// A node loses power at an await point, after its tasks have been polled a selected number of times.
     CrashInTurn,
-    /// Two halves that are connected only through one node hold an election, and that node loses power just as it
-    /// votes. Alternatively, a voter loses power just as it votes and then reconnects to the old leader.
+    /// A node loses power just as it votes in an election, and then hears from a competing candidate or the old leader.
     SplitVote,
     /// A node's disk fails after a few more writes, in the middle of any operation.
     FailDisk,
@@ -35,7 +34,7 @@ pub enum SimFault {
     BlockConnections,
     /// The leader is cut off, or can only send, or can only receive.
     IsolateLeader,
-    /// All links work again.
+    /// All network links are restored.
     Heal,
     /// Message delay, loss or duplication starts or stops.
     ChangeWeather,
@@ -43,7 +42,7 @@ pub enum SimFault {
     ChangeDiskSpeed,
     /// A node takes a snapshot.
     Snapshot,
-    /// A node's clock is set wrong.
+    /// A node's clock jumps forwards or backwards.
     JumpClock,
     /// A validator stops, and restarts later.
     CrashValidator,
@@ -102,7 +101,8 @@ pub enum SimFault {
     Restore,
     /// The next protocol version is activated while desks are running.
     RaiseProtocol,
-    /// An operator replaces a prover's key, with or without `--succeeds`, possibly from a checkpoint that is too new.
+    /// An operator replaces a prover's key, with or without `--succeeds`, and may start the prover from a checkpoint
+    /// that is too new.
     ReplaceProverKey,
     /// A prover loses its disk.
     EraseProver,

@@ -15,18 +15,18 @@ use crate::sim::disk::SimDisk;
 use crate::sim::network::{NodeIdentity, SimNetwork};
 use crate::sim::world::{Simulation, TraceEvent};
 
-/// The identity, options and disk with which a foreign node starts.
+/// The identity, options and disk with which a foreign (non-member) node starts.
 #[derive(Debug, Clone)]
 pub(super) struct ForeignNodeOptions {
     pub(super) identity: NodeIdentity,
     pub(super) replica: ReplicaOptions,
     pub(super) disk: SimDisk,
-    /// Whether the node can reach only the members that can detect it. Among other members, a stale disk really does
-    /// lose commits.
+    /// Whether the node may reach only members that can detect that it is illegitimate. Otherwise, a node with a stale
+    /// disk could cause committed entries to be lost.
     pub(super) is_restricted: bool,
 }
 
-/// A foreign node that has started.
+/// A started node that is on the simulated network but is not a member of the cluster under test.
 #[derive(Debug, Clone)]
 pub(super) struct ForeignNode {
     pub(super) group: TaskGroup,
@@ -35,7 +35,7 @@ pub(super) struct ForeignNode {
     start_number: u64,
 }
 
-/// The foreign nodes of a simulation.
+/// Tracks the running foreign nodes, which are on the network but are not cluster members.
 #[derive(Debug)]
 pub(super) struct ForeignNodes {
     world: Simulation,

@@ -19,18 +19,17 @@ use crate::sim::stolen_keys::StolenKey;
 
 /// Share of eligible seeds that have governors even if the options do not request them, in thousandths.
 const GOVERNED_PER_MILLE: u32 = 200;
-/// Combined with the seed to give decisions about governors their own random stream.
+/// A mask that is XORed with the seed to give decisions about governors their own random stream.
 const RNG_MASK: u64 = u64::from_be_bytes(*b"governor");
-/// The number of keys that can become governors. `APPOINTED_GOVERNORS` of them govern at a time, and
-/// `SIGNATURES_REQUIRED` must sign.
+/// The number of keys from which the governors are chosen.
 const GOVERNOR_CANDIDATES: usize = 5;
 const APPOINTED_GOVERNORS: usize = 3;
 const SIGNATURES_REQUIRED: u16 = 2;
 
-/// A node that governors admit and withdraw again, and that never runs.
+/// The id of a node that never runs. The governors use this id to test admitting a node and withdrawing its admission.
 pub(super) const ABSENT_NODE: NodeId = 60;
 
-/// When the first governors are appointed.
+/// The point in a run at which the ledger's first governors are appointed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AppointmentTime {
     /// The governors are appointed before the first client request.
@@ -39,8 +38,8 @@ pub enum AppointmentTime {
     Later,
 }
 
-/// Adds governors and an attacker to some clusters. It uses a separate random stream, and does not pick seeds that have
-/// an injected bug or a given list of faults, so that those runs are unaffected.
+/// Adds governors and stolen keys to the cluster options, either on request or at random. The random choice uses its
+/// own stream and skips runs with an injected bug or explicit fault kinds, so those runs are unaffected.
 pub(super) fn draw_governance(options: &SimulationOptions, mut cluster: ClusterOptions) -> ClusterOptions {
     let rng = SeededRng::new(options.seed ^ RNG_MASK);
     let has_injected_bug = options.bug.is_some() || InjectedBug::ALL.iter().copied().any(is_injected);
@@ -63,7 +62,8 @@ pub(super) fn draw_governance(options: &SimulationOptions, mut cluster: ClusterO
         is_governed.then_some(if is_later { AppointmentTime::Later } else { AppointmentTime::AtStart });
     cluster.protocol = Protocol::NEWEST;
     cluster.validators = cluster.validators.max(2);
-    // A stolen validator key is enough to steal funds only if one certificate is required.
+    // Require two certificates, except on an ungoverned ledger with a stolen validator key, where requiring only one
+    // lets the attacker steal funds.
     cluster.certificates_required = if is_governed || !is_stolen(StolenKey::Validator) { 2 } else { 1 };
     cluster.byzantine_validator = is_stolen(StolenKey::Validator).then_some(ByzantineValidator::ApproveAll);
     cluster.provers.retain(|prover| prover.behaviour != ProverBehaviour::Byzantine);
@@ -73,7 +73,7 @@ pub(super) fn draw_governance(options: &SimulationOptions, mut cluster: ClusterO
     }
     if is_stolen(StolenKey::Prover) {
         cluster.provers.push(prover(ProverBehaviour::Byzantine));
-        // Detecting a Byzantine prover requires a replay from the first batch.
+        // Disable pruning, because detecting a Byzantine prover requires a replay from the first batch.
         cluster.keep_history_ms = None;
     }
     cluster

@@ -33,12 +33,13 @@ use crate::sim::world::{Simulation, TraceEvent};
 
 /// Probability that a seed uses a kind of fault, in thousandths.
 const KIND_PER_MILLE: u32 = 700;
-/// Share of seeds in which one-way faults affect connections instead of messages, in thousandths.
+/// The share of seeds that use `BlockConnections` instead of `CutOneWay` as their one-way network fault, in
+/// thousandths.
 const BLOCKING_PER_MILLE: u32 = 400;
 /// Shortest pause between two faults, in milliseconds.
 const PAUSE_MILLIS_MIN: u64 = 20;
-/// Longest pause between two faults, in milliseconds; each seed draws its own. Short enough that 2,000 seeds have 60,000
-/// faults with an effect, and long enough that clients make progress.
+/// The range from which each seed draws its longest pause between two faults, in milliseconds. The pauses are short
+/// enough for 2,000 seeds to inject 60,000 effective faults, and long enough for clients to make progress.
 const PAUSE_MILLIS_MAX: RangeInclusive<u64> = 350..=1_000;
 /// The range from which a seed draws the relative frequency of each of its fault kinds.
 const KIND_WEIGHTS: RangeInclusive<u64> = 1..=5;
@@ -46,26 +47,26 @@ const KIND_WEIGHTS: RangeInclusive<u64> = 1..=5;
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval at which the simulated operator checks why a node is not catching up.
 pub(super) const OPERATOR_CHECK_INTERVAL: Duration = Duration::from_secs(6);
-/// How long the cluster tries to make a change of the configuration.
+/// The timeout for a configuration change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum time that a crash waits for its trigger condition, in milliseconds.
 const TRIGGER_WAIT_MILLIS: u64 = 1_500;
-/// The range of the total number of task polls after which a node crashes. Most nodes reach that number within
-/// `TRIGGER_WAIT_MILLIS`.
+/// The range of the number of task polls that a node executes before an injected crash. Most nodes reach the drawn
+/// number within `TRIGGER_WAIT_MILLIS`.
 const POLLS_BEFORE_CRASH: RangeInclusive<u64> = 1..=3_000;
 
-/// A fault of the schedule.
+/// One entry in a run's fault schedule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScheduledFault {
     /// The fault's position in the schedule, starting at 0. Skipping a fault does not renumber the others.
     pub number: usize,
     /// The virtual time at which the fault began.
     pub started_at: Duration,
-    /// The fault to cause.
+    /// The kind of fault that was injected.
     pub kind: SimFault,
 }
 
-/// The faults of a run so far.
+/// The shared list of the faults that a run has injected so far.
 pub type FaultSchedule = Arc<Mutex<Vec<ScheduledFault>>>;
 
 /// Injects the faults of one seed. The schedule and each individual fault have their own random streams, so skipping
@@ -90,17 +91,17 @@ pub struct SimNemesis {
     faults_end_at: Duration,
 }
 
-/// Share of jumps that are large, up to `LARGE_JUMP_MILLIS_MAX` (two days), in thousandths. Applies only to the one
-/// clock that may be arbitrarily wrong.
+/// The share of the first node's clock jumps that may be as large as `LARGE_JUMP_MILLIS_MAX` (two days), in
+/// thousandths. Other nodes' clocks never make large jumps.
 const LARGE_JUMP_PER_MILLE: u32 = 600;
-/// The largest clock offset on a ledger that prunes its history, in milliseconds, except for the one clock that may be
-/// arbitrarily wrong. Log time follows these clocks, and such a ledger delays submissions if log time lags behind the
-/// clients' clocks by more than 5 s.
+/// The maximum clock offset of every node but the first on a ledger that prunes its history, in milliseconds. The limit
+/// is needed because log time follows these clocks, and a pruning ledger delays submissions if log time lags more than
+/// 5 s behind the clients' clocks.
 const OFFSET_MILLIS_MAX: i64 = 7_500;
 const LARGE_JUMP_MILLIS_MAX: u64 = 2 * 86_400_000;
 
 impl SimNemesis {
-    /// Draws the kinds of faults and their frequencies.
+    /// Creates the fault injector, and draws the seed's fault kinds and their frequencies.
     #[must_use]
     pub fn new(
         world: &Simulation,
@@ -113,8 +114,8 @@ impl SimNemesis {
     ) -> Self {
         let rng = world.fork();
         let cluster_faults = SimFault::value_variants().iter().copied().filter(|kind| kind.applies_to_any_cluster());
-        // A seed uses only one of the two one-way faults. A separate random stream chooses it, so that the schedules of
-        // regression seeds do not change.
+        // Choose either `BlockConnections` or `CutOneWay` for this seed. Use a separate random stream, so that the
+        // schedules of regression seeds do not change.
         let blocks = SeededRng::new(options.seed.swap_bytes()).chance(BLOCKING_PER_MILLE);
         let unused = if blocks { SimFault::CutOneWay } else { SimFault::BlockConnections };
         let mut drawn: Vec<SimFault> =
@@ -142,7 +143,8 @@ impl SimNemesis {
         }
     }
 
-    /// Causes faults until this virtual time, then repairs everything and starts all processes.
+    /// Injects faults until the virtual time `faults_end_at`, and then undoes all faults and restarts all stopped
+    /// processes.
     pub async fn run(self, faults_end_at: Duration) {
         for number in 0.. {
             sleep(Duration::from_millis(self.rng.between(PAUSE_MILLIS_MIN..=self.pause_max))).await;
@@ -215,7 +217,8 @@ impl SimNemesis {
         }
     }
 
-    /// Causes a fault. Returns true if it had an effect at once; a delayed effect is recorded when it happens.
+    /// Injects one fault. Returns whether the fault took effect immediately. A delayed effect is counted when it
+    /// happens.
     fn inject(&self, kind: SimFault) -> bool {
         match kind {
             SimFault::CrashNode => self.crash(&self.random_node()),
@@ -255,7 +258,7 @@ impl SimNemesis {
             }
             SimFault::BlockConnections => self.with_scheduled_heal(self.block_connections().is_some()),
             SimFault::IsolateLeader => self.with_scheduled_heal(self.isolate(&self.random_leader())),
-            // Healing does not count as a fault, but is scheduled between faults.
+            // Healing the network is scheduled like a fault, but is not included in the fault count.
             SimFault::Heal => self.inject_deferred(|nemesis| nemesis.network.heal()),
             SimFault::ChangeWeather => self.change_network_conditions(),
             SimFault::ChangeDiskSpeed => self.change_disk_speed(),
@@ -365,7 +368,8 @@ impl SimNemesis {
         }));
     }
 
-    /// Restores all links after a while, and returns `is_cut`.
+    /// Schedules the restoration of all network links after a random delay. Returns `is_cut` unchanged, so that callers
+    /// can wrap a fault's result.
     fn with_scheduled_heal(&self, is_cut: bool) -> bool {
         self.heal_later();
         is_cut
@@ -398,7 +402,7 @@ impl SimNemesis {
         self.cluster.nodes().into_iter().filter(|peer| *peer != id).map(|peer| self.cluster.address(peer)).collect()
     }
 
-    /// How long a crashed process stays down: long enough for an election, or too short to notice.
+    /// Draws the downtime of a crashed process, which is either long enough for an election or too short to notice.
     fn downtime(&self) -> Duration {
         let long = self.rng.chance(300);
         let range = if long { 800..=4_000 } else { 1..=200 };
@@ -422,7 +426,8 @@ impl SimNemesis {
         crashed
     }
 
-    /// Waits for a write of a random kind, on one node or on whichever is first, and then crashes that node, or sometimes all.
+    /// Crashes a node while it has an unsynced write of a randomly chosen kind. Sometimes crashes all nodes at that
+    /// point instead.
     fn crash_in_write(&self) {
         let watched = if self.rng.chance(500) { self.random_node() } else { self.cluster.nodes() };
         let crash_points = [CrashPoint::AnyWrite, CrashPoint::Vote, CrashPoint::TruncateOrPurge];
@@ -435,7 +440,7 @@ impl SimNemesis {
         }));
     }
 
-    /// Waits for the first of these nodes that has an unsynced write of this kind.
+    /// Waits until a node in `watched` has an unsynced write that matches `crash_point`, and returns that node.
     async fn first_to_write(&self, watched: &[NodeId], crash_point: CrashPoint) -> Option<NodeId> {
         let in_write = |id: &NodeId| self.cluster.disk(*id).has_unsynced(crash_point);
         let target = self.wait_for_first(watched, in_write).await?;
@@ -443,7 +448,8 @@ impl SimNemesis {
         Some(target)
     }
 
-    /// Waits for the first of these nodes that meets a condition, until the time is up or faults end.
+    /// Waits until a node in `watched` satisfies `condition`, and returns that node. Returns `None` on timeout or when
+    /// fault injection ends.
     async fn wait_for_first(&self, watched: &[NodeId], condition: impl Fn(&NodeId) -> bool) -> Option<NodeId> {
         for _ in 0..TRIGGER_WAIT_MILLIS {
             if self.world.now() >= self.faults_end_at {
@@ -457,7 +463,8 @@ impl SimNemesis {
         None
     }
 
-    /// Suspends a node after a random number of polls, so that nothing changes there until its power is cut.
+    /// Crashes a random node after a random number of task polls. The node is suspended first, so that its state cannot
+    /// change before the power is cut.
     fn crash_at_await_point(&self) {
         let polls = self.rng.between(POLLS_BEFORE_CRASH);
         self.random_node().into_iter().for_each(|id| self.crash_after_polls(id, polls));
@@ -479,10 +486,11 @@ impl SimNemesis {
         }));
     }
 
-    /// Tries to provoke two votes in one term. The leader crashes, and the other nodes are split into two halves that
-    /// can each reach only the former leader, so a candidate from each half requests its vote. After voting once, that
-    /// node crashes again, so briefly that the second request still arrives in time, and is cut off from the first
-    /// half. A node that had lost its vote would now vote twice.
+    /// Tries to make a node vote twice in one term, which it would do if a crash lost its vote.
+    ///
+    /// The leader is restarted, and the other nodes are split into two halves that can both reach it, so a candidate
+    /// from each half requests its vote. After the first vote, the former leader is cut off from one half and restarted
+    /// again, in time for the second request.
     fn split_vote(&self) -> bool {
         let Some(voter) = self.random_leader().pop().or_else(|| self.random_node().pop()) else { return false };
         let others = self.cluster.nodes().into_iter().filter(|id| *id != voter);
@@ -494,7 +502,7 @@ impl SimNemesis {
             (self.clone(), if self.rng.chance(500) { left.to_vec() } else { right.to_vec() });
         drop(tokio::spawn(async move {
             let Some(voter) = nemesis.first_to_write(&[voter], CrashPoint::Vote).await else { return };
-            // the vote still reaches its candidate, but nothing from that candidate gets back
+            // Cut only the links from the candidates to the voter, so that the vote is still delivered.
             let voter_address = nemesis.cluster.address(voter);
             for candidate in &first_candidates {
                 nemesis.network.cut(candidate, &voter_address);
@@ -529,7 +537,7 @@ impl SimNemesis {
         self.with_scheduled_heal(is_cut)
     }
 
-    /// A downtime that is shorter than the time between two elections.
+    /// Draws a downtime that is shorter than the time between two elections.
     fn short_downtime(&self) -> Duration {
         Duration::from_millis(self.rng.between(1..=10))
     }
@@ -586,8 +594,8 @@ impl SimNemesis {
         self.cluster.set_validator_delay(*number, delay) && is_slow
     }
 
-    /// Removes a validator that is in the configuration, adds one that is not, or activates the next version of the protocol.
-    /// Any node may get the request.
+    /// Sends a random configuration change to a random node. The change adds or removes a validator, or activates the
+    /// next protocol version.
     fn change_configuration(&self) {
         let number = self.rng.pick(&self.cluster.removable_validators()).copied();
         let target = self.random_node().pop().and_then(|id| self.cluster.replica(id));
@@ -605,7 +613,7 @@ impl SimNemesis {
         self.count_fault_if(changing, "a change of the configuration");
     }
 
-    /// Counts a fault once the node reports that it took effect.
+    /// Waits in the background for the task `done`, and counts a fault if the task reports success.
     fn count_fault_if(&self, done: JoinHandle<bool>, description: &'static str) {
         let world = self.world.clone();
         drop(tokio::spawn(async move {
@@ -686,13 +694,14 @@ impl SimNemesis {
         for id in if self.rng.chance(500) { self.random_node() } else { self.cluster.nodes() } {
             has_effect |= self.cluster.disk(id).conditions().set_sync_latency(sync.clone());
         }
-        // a return to normal speed is not a fault
+        // Do not count a return to normal disk speed as a fault.
         has_effect && speed != (1..=3)
     }
 
     fn trigger_snapshot(&self) {
         for (group, replica) in self.random_node().into_iter().filter_map(|id| self.cluster.replica(id)) {
-            // A node that is about to stop takes no snapshot.
+            // Count the snapshot as a fault only if the request succeeds, because a node that is stopping takes no
+            // snapshot.
             let triggered = group.spawn(async move { replica.sequencer().trigger_snapshot().await.is_ok() });
             self.count_fault_if(triggered, "a snapshot");
         }
@@ -704,7 +713,7 @@ impl SimNemesis {
         let Some((group, replica)) = self.cluster.replica(from).filter(|_| from != to) else { return };
         let world = self.world.clone();
         drop(group.spawn(async move {
-            // refusals and failures are fine, but do not count as faults
+            // The leadership transfer may be refused or fail. Count only a successful transfer as a fault.
             if replica.sequencer().transfer_leader(to, Duration::from_secs(1)).await.is_ok() {
                 world.count_fault("TransferLeader");
             }
@@ -720,7 +729,8 @@ fn applies_to(fault: SimFault, cluster: &SimCluster, provers: &Provers) -> bool 
             cluster.validator_count() > 0
         }
         SimFault::CrashProver | SimFault::StallProver => provers.count() > 0,
-        // On ledgers that do not prune, transactions are valid for longer than the minimum retention period.
+        // Change the retention period only on a ledger that already prunes. On other ledgers, the workload's
+        // transactions are valid for longer than the minimum retention period.
         SimFault::ChangeHistory => cluster.prunes_history(),
         _ => fault.applies_to_any_cluster(),
     }

@@ -1,5 +1,6 @@
-//! The network in memory. Messages take time, overtake each other, get lost or arrive twice. Streams keep their order and
-//! can break. Links can be cut in one direction or both, and the connections that one side opens can be blocked.
+//! A simulated in-memory network. Messages can be delayed, reordered, lost or duplicated. Streams preserve message
+//! order, but can break. Links can be cut in one or both directions, and the connections that one side opens can be
+//! blocked.
 //!
 //! The [`Service`] at an address handles a call inside the task group of the process that listens there, so a crash of that
 //! process ends the call. Messages in flight are independent of their sender: they arrive even if it has crashed.
@@ -30,12 +31,13 @@ use crate::sim::world::{Simulation, TraceEvent};
 /// How long a connection attempt waits for a response.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The conditions on the network.
+/// The latency and the fault rates that apply to all messages on the simulated network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NetworkConditions {
     /// Travel time of a message. Messages may overtake each other, except in the same direction of one stream.
     pub latency: RangeInclusive<Duration>,
-    /// Share of lost messages, in thousandths; in a stream they arrive late instead.
+    /// The share of messages that are lost, in thousandths. On a stream, a lost message is retransmitted and arrives
+    /// late.
     pub loss_per_mille: u32,
     /// Share of calls that arrive twice, in thousandths.
     pub duplication_per_mille: u32,
@@ -70,14 +72,15 @@ struct SimNetworkState {
     cut_links: BTreeSet<(Address, Address)>,
     /// Pairs in which the first address cannot open or use connections to the second.
     blocked_connections: BTreeSet<(Address, Address)>,
-    /// Addresses that can exchange messages only with the given members, even after the network heals.
+    /// For each restricted address, the only cluster members with which it can exchange messages. Healing the network
+    /// does not lift these restrictions.
     restricted: BTreeMap<Address, InformedMembers>,
     conditions: NetworkConditions,
-    /// Set once the faults have ended. Cutting a link after that is a bug in the simulator.
+    /// Whether fault injection has ended. Cutting a link after that point is a bug in the simulator.
     is_repaired: bool,
     streams: BTreeMap<u64, stream::SimStream>,
     streams_opened: u64,
-    /// Permanent latency and bandwidth, which add to the conditions.
+    /// The fixed latency and bandwidth between sites, which apply in addition to `conditions`.
     links: SiteLinks,
     /// The addresses that are assigned to the sites in round-robin order. All other addresses are at the first site.
     site_addresses: Vec<Address>,
@@ -100,7 +103,7 @@ impl fmt::Debug for SimListener {
 }
 
 impl SimNetwork {
-    /// An empty network without faults.
+    /// Creates a network with no listeners and no faults.
     #[must_use]
     pub fn new(world: &Simulation) -> Self {
         let state = SimNetworkState {
@@ -128,12 +131,13 @@ impl SimNetwork {
         self.0.state.lock()
     }
 
-    /// Lets a process listen at an address.
+    /// Registers `service` as the listener at `address`. Its calls run in the task group `group`.
     pub fn join(&self, address: Address, group: TaskGroup, service: Arc<dyn Service>) {
         self.state().listeners.insert(address, SimListener { group, service, node: None });
     }
 
-    /// Lets a node listen at an address.
+    /// Registers a node's `service` as the listener at `address`, and records the node's true identity for the identity
+    /// checks.
     pub(super) fn join_as_node(
         &self,
         node: NodeIdentity,
@@ -144,12 +148,12 @@ impl SimNetwork {
         self.state().listeners.insert(address, SimListener { group, service, node: Some(node) });
     }
 
-    /// The transport of a node at this address.
+    /// Returns the transport through which `node` sends messages from the address `from`.
     pub(super) fn node_endpoint(&self, node: NodeIdentity, from: Address) -> Arc<dyn Transport> {
         Arc::new(Endpoint { network: self.clone(), from, node: Some(node) })
     }
 
-    /// Restricts an address to exchanging messages with `informed_members`, until its process leaves the network.
+    /// Restricts `address` to exchanging messages with the given cluster members, until its process leaves the network.
     pub(super) fn restrict(&self, address: Address, informed_members: InformedMembers) {
         self.state().restricted.insert(address, informed_members);
     }
@@ -162,7 +166,7 @@ impl SimNetwork {
             && state.conditions == NetworkConditions::healthy()
     }
 
-    /// Removes a process: its streams break.
+    /// Removes the listener at `address` from the network, and breaks its open streams.
     pub fn leave(&self, address: &Address) {
         let mut state = self.state();
         state.listeners.remove(address);
@@ -170,19 +174,20 @@ impl SimNetwork {
         state.streams.values().filter(|stream| stream.has_endpoint(address)).for_each(stream::SimStream::sever);
     }
 
-    /// The transport of the process at this address.
+    /// Returns the transport through which a process sends messages from the address `from`.
     #[must_use]
     pub fn endpoint(&self, from: Address) -> Arc<dyn Transport> {
         Arc::new(Endpoint { network: self.clone(), from, node: None })
     }
 
-    /// Spreads these addresses over the sites of a topology.
+    /// Assigns `addresses` to the sites of `topology` in round-robin order.
     pub fn place_at_sites(&self, topology: Topology, addresses: Vec<Address>) {
         let mut state = self.state();
         (state.links, state.site_addresses) = (SiteLinks::new(topology), addresses);
     }
 
-    /// Returns the time at which `bytes` that are sent now have crossed the link between the sites of two addresses.
+    /// Queues a message of `bytes` bytes on the link between the sites of `from` and `to`, and returns its arrival
+    /// time.
     fn site_arrival(&self, from: &Address, to: &Address, bytes: usize) -> Instant {
         let state = self.state();
         let site = |address| {
@@ -191,7 +196,7 @@ impl SimNetwork {
         state.links.enqueue(site(from), site(to), bytes)
     }
 
-    /// Changes the conditions; returns false if that changes nothing.
+    /// Sets the network's latency and fault rates. Returns false if they are unchanged.
     pub fn set_conditions(&self, conditions: NetworkConditions) -> bool {
         let before = std::mem::replace(&mut self.state().conditions, conditions.clone());
         before != conditions
@@ -327,7 +332,7 @@ impl SimNetwork {
             && shaped(FlowDirection::Responses).send_message(body.len(), on_progress).await
             && self.transmit(&call.to, &call.from, Some(call.method), body).await
         {
-            // the caller may have given up
+            // Ignore a send error, because the caller may already have timed out.
             drop(response_sender.send(result));
         }
     }

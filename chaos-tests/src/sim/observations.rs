@@ -19,10 +19,10 @@ use crate::check::{OrderedBatch, Property, PropertyViolation};
 use crate::sim::recorder::Recorder;
 use crate::sim::world::{Simulation, TraceEvent};
 
-/// Each batch as it was first seen, with the node, by batch number.
+/// Maps each batch number to the first observed copy of that batch and the node that applied it.
 type ObservedBatches = BTreeMap<u64, (Arc<BatchRecord>, NodeId)>;
 
-/// The batches seen so far. Clones share them.
+/// The record of every batch that any replica has applied during a simulation. Clones share the record.
 #[derive(Debug, Clone)]
 pub struct Observations {
     world: Simulation,
@@ -33,8 +33,8 @@ pub struct Observations {
     ignored_nodes: Arc<Mutex<BTreeSet<NodeId>>>,
 }
 
-/// The progress of replaying the log, up to the first missing batch. A model becomes `None` after a batch that
-/// contradicts it.
+/// The state of replaying the observed batches against the ledger and governance models. Each model is set to `None`
+/// once a batch violates it.
 #[derive(Debug)]
 struct ReplayProgress {
     model: Option<LogReplay>,
@@ -60,7 +60,8 @@ impl Observations {
         }
     }
 
-    /// The observations of a cluster that is restored from a backup of this batch.
+    /// Returns a copy that contains only the batches up to `batch`, for a cluster restored from a backup taken at that
+    /// batch.
     pub(super) fn truncated_after(&self, batch: u64) -> Self {
         let restored = Self::new(&self.world, &self.history);
         *restored.batches.lock() =
@@ -77,12 +78,13 @@ impl Observations {
             let incarnation = replica.state().registry().map(|it| *it.incarnation.as_bytes()).unwrap_or_default();
             for number in seen + 1..=newest {
                 match replica.state().batch(number) {
-                    // after one difference, all later batches differ too
+                    // Stop following a replica after its first mismatch, because all of its later batches would differ
+                    // too.
                     Ok(Some(batch)) if !self.record_batch(id, &batch, incarnation) => return,
                     Ok(Some(_)) => {}
-                    // Another replica recorded the batch before it was pruned.
+                    // Skip a pruned batch, which has normally already been recorded from another replica.
                     Err(StateFault::Pruned { .. }) => {}
-                    // The node's disk has failed, which other checks report.
+                    // Stop following the replica, because its disk has failed. Other checks report that failure.
                     Err(_) => return,
                     Ok(None) => self
                         .world
@@ -127,7 +129,8 @@ impl Observations {
         self.replay.lock().governance.as_ref().is_some_and(|model| model.is_superseded(change))
     }
 
-    /// Records a batch. Returns false if another replica had a different head there.
+    /// Records a batch that node `id` has applied. Returns false if its head differs from the first head recorded for
+    /// that batch number.
     fn record_batch(&self, id: NodeId, batch: &Arc<BatchRecord>, incarnation: [u8; 16]) -> bool {
         let (number, head) = (batch.head.batch, batch.head.hash());
         self.world.record(&TraceEvent::Applied { node: id, batch: number, head });
@@ -170,7 +173,7 @@ impl Observations {
         }
     }
 
-    /// A batch as it was first seen.
+    /// Returns the first observed copy of batch `number`, or `None` if the batch has not been observed.
     #[must_use]
     pub fn batch(&self, number: u64) -> Option<Arc<BatchRecord>> {
         self.batches.lock().get(&number).map(|(batch, _)| Arc::clone(batch))
@@ -181,7 +184,7 @@ impl Observations {
         self.batches.lock().last_key_value().map_or(0, |(batch, _)| *batch)
     }
 
-    /// Batches that some replica applied and that are missing or different in the final history.
+    /// Describes each observed batch that is missing from, or differs in, the final history `batches`.
     #[must_use]
     pub fn differences(&self, batches: &[Arc<BatchRecord>]) -> Vec<String> {
         let seen = self.batches.lock();

@@ -25,7 +25,7 @@ use crate::sim::foreign_nodes::{ForeignNode, ForeignNodeOptions};
 use crate::sim::network::{InformedMembers, NodeIdentity, SimNetwork};
 use crate::sim::world::Simulation;
 
-/// How long a foreign node runs, in milliseconds. `MOVE_DOWNTIME_MILLIS` is how long a node is down for a move.
+/// The range of times for which a foreign (non-member) node is left running, in milliseconds.
 const FOREIGN_NODE_RUN_MILLIS: RangeInclusive<u64> = 200..=2_500;
 const MOVE_DOWNTIME_MILLIS: RangeInclusive<u64> = 1..=1_200;
 /// How long an operator waits for a command.

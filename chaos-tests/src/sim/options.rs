@@ -1,4 +1,4 @@
-//! The parameters of a simulation, and the command that repeats it.
+//! The options of a simulation, and the command line that reproduces a run.
 
 use std::collections::BTreeSet;
 
@@ -14,20 +14,23 @@ pub const DEFAULT_STEPS: u32 = 32;
 pub struct SimulationOptions {
     /// The seed, which determines the whole execution.
     pub seed: u64,
-    /// How long clients make calls and faults happen, in steps of half a second of virtual time.
+    /// The length of the workload and fault injection phase, in steps of half a second of virtual time.
     pub steps: u32,
     /// Whether the clients are firms that use desks, checked against a model of their settlements.
     pub desks: bool,
     /// Whether to simulate a settlement day, in which desks queue instructions across midnight. Takes precedence over
     /// `desks`.
     pub settlement_day: bool,
-    /// Whether an application mirrors accounts from their events, while the SDK, the wallet and a desk write.
+    /// Whether to run the bookkeeping workload, in which an application derives balances from events while the SDK, the
+    /// wallet and a desk submit transactions.
     pub bookkeeping: bool,
-    /// Whether the ledger prunes into an archive, while provers lose their keys and disks. It excludes the other workloads.
+    /// Whether to run the archive workload, in which the ledger archives and prunes its history while provers lose
+    /// their keys and disks. Takes precedence over all other workloads.
     pub archive: bool,
-    /// Whether generated link and disk faults follow the random faults, instead of the listed sustained ones.
+    /// Whether the final availability check runs under randomly generated link and disk impairments, instead of the
+    /// predefined sustained faults.
     pub impairments: bool,
-    /// Whether parties also swap in one transaction, with the SDK's strategies.
+    /// Whether to add the swap workload, in which parties settle single-transaction swaps through the SDK's strategies.
     pub swaps: bool,
     /// Whether applications also use the settlement API, while their processes are killed, paused and duplicated.
     pub sdk: bool,

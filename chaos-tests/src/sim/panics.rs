@@ -1,4 +1,5 @@
-//! Panics of simulated tasks. The runtime would only return them to the task that joins; here each becomes a violation.
+//! Collects the panics of simulated tasks, so that each is reported as a violation. Tokio would otherwise report a
+//! panic only to a task that joins the panicked task.
 
 use std::cell::RefCell;
 use std::panic;

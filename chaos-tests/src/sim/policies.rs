@@ -23,15 +23,17 @@ use crate::sim::world::Simulation;
 use crate::workload::policies::{Owner, OwnerStep, PolicyConnection, PolicyEnvironment, PolicyWorkload};
 
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Long enough for an election, or for the nodes to exchange their clock readings.
+/// How long the script waits for the cluster to stabilise: long enough for an election, or for the nodes to exchange
+/// clock readings.
 const SETTLING_TIME: Duration = Duration::from_secs(2);
-/// The size of a clock jump in the script, in milliseconds. One jump exceeds the script's recovery delay, but counts
-/// for only half of that delay.
+/// The size of each clock jump in the scripted scenario, in milliseconds. A jump is longer than `LONG_RECOVERY_DELAY`,
+/// but the ledger counts one jump as only half of that key recovery delay.
 const CLOCK_JUMP_MS: i64 = 3 * 3_600_000;
 const LONG_RECOVERY_DELAY: Duration = Duration::from_secs(2 * 3_600);
 
-/// Makes a healthy cluster private, and exercises every guard of signing policies on it, regardless of the seed. The results are
-/// among the world's findings. The nodes must flush every few entries, so that a restart loads policies from disk.
+/// Makes a healthy cluster private and runs a fixed script that exercises every signing policy check. Violations are
+/// recorded in `world`. The nodes must be configured to flush every few entries, so that a restart loads the policies
+/// from disk.
 ///
 /// # Panics
 /// If the cluster does not respond.
@@ -60,7 +62,8 @@ async fn script(connection: &Arc<PolicyConnection>, cluster: &SimCluster) {
         Box::pin(owner.run_step(step)).await;
     }
 
-    // Forces flushes, so that the restarted nodes replay nothing that involves a policy.
+    // Append entries to force a flush, so that the restarted nodes load the policies from disk instead of replaying
+    // them from the log.
     for _ in 0..16 {
         connection.advance_log_time().await;
     }
@@ -98,7 +101,7 @@ pub(super) async fn start(
 
 /// Checks that the clients complete their work after the faults.
 pub(super) async fn finish(world: &Simulation, cluster: &SimCluster, workload: &mut PolicyWorkload) {
-    // Wrong clocks are a fault too: they delay the expiry of offers.
+    // Correct the nodes' clocks first, because a wrong clock delays the expiry of offers.
     cluster.nodes().into_iter().for_each(|id| cluster.clock(id).jump(0, 0));
     let mut findings = CheckResults::default();
     workload.finish(&mut findings).await;

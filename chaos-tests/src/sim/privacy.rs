@@ -33,14 +33,15 @@ use crate::sim::network::SimNetwork;
 use crate::sim::observations::Observations;
 use crate::sim::world::Simulation;
 
-/// How long the outsider waits for a response. `STREAM_TIME` is how long it keeps a stream open.
+/// The timeout for a single call to a node.
 const CALL_TIMEOUT: Duration = Duration::from_millis(500);
 const STREAM_TIME: Duration = Duration::from_secs(3);
 /// The time limit for making a ledger private, including retries.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 const CREDENTIAL_VALIDITY_MS: u64 = 60_000;
 
-/// Makes the ledger private after a pause, at whichever node leads.
+/// Waits for `pause`, and then asks the current leader to make the ledger private, retrying until it succeeds or times
+/// out.
 pub(super) async fn make_private(cluster: SimCluster, pause: Duration) {
     sleep(pause).await;
     let deadline = Instant::now() + CHANGE_TIMEOUT;
@@ -78,7 +79,8 @@ pub(super) fn check_counterparties(world: &Simulation, observations: &Observatio
     }
 }
 
-/// Checks that a private settlement which one of these parties signs alone spends no more of its positions than its legs need.
+/// Checks that private settlements do not reveal the balances of `parties`. A settlement that one of them signs alone
+/// must not spend a position larger than the amount paid.
 pub(super) fn check_balances_hidden(world: &Simulation, observations: &Observations, parties: &[Party]) {
     for batch in private_batches(observations) {
         for (record, received) in batch.records.iter().zip(batch.transactions(&Limits::V1).unwrap_or_default()) {

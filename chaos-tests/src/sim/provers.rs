@@ -45,7 +45,7 @@ const REPLICATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// The name under which provers know the node that corrupts signatures, regardless of its current address.
 const COMPROMISED_NODE_NAME: &str = "stolen-node:7000";
 
-/// The provers of a cluster. Clones share them.
+/// A handle to the simulated provers of a cluster. Clones refer to the same provers.
 #[derive(Debug, Clone)]
 pub struct Provers(Arc<ProversInner>);
 
@@ -138,7 +138,7 @@ impl Provers {
         };
         let setup = machine.setup.lock().clone();
         let dependencies = AttesterDependencies {
-            // This includes the spare nodes, which may replace other nodes.
+            // Connect to the spare nodes too, because they may later replace current members.
             nodes: cluster.all_nodes().into_iter().map(node).collect(),
             clock: machine.clock.clone(),
             entropy: Arc::new(world.fork()),
@@ -217,8 +217,9 @@ impl Provers {
     }
 
     /// Runs the prover checks at the end of a simulation. Each honest prover must have attested every batch, with the
-    /// same result as a replay. Deceived and Byzantine provers must have caused an alarm, and an audit that trusts only
-    /// a Byzantine prover must detect its forgeries. Every replica must have the same attestations and alarms.
+    /// same result as a replay. Byzantine provers, and provers that received falsified records, must have caused an
+    /// alarm. An audit that trusts only a Byzantine prover must detect its forgeries. Every replica must have the same
+    /// attestations and alarms.
     ///
     /// # Panics
     /// If the auditor's client cannot be configured.
@@ -239,7 +240,8 @@ impl Provers {
                 continue;
             }
             let start = if cluster.prunes_history() { self.replay_from_newest_checkpoint(machine) } else { None };
-            // after an alarm, the audit would only wait for attestations that never come
+            // Skip the audit if the prover has raised an alarm, because the audit would wait for attestations that
+            // never arrive.
             if self.alarm_of(machine).is_none() {
                 world.add_findings(
                     attestations::check(&client, &format!("node {node}"), &[machine.party()], start).await,
@@ -303,15 +305,15 @@ impl Provers {
             .ok()
     }
 
-    /// The alarm about a prover, if any replica knows one.
+    /// Returns the alarm that any replica has recorded for the prover on `machine`.
     fn alarm_of(&self, machine: &ProverHost) -> Option<Alarm> {
         let replicas = self.0.cluster.replicas();
         let mut statuses = replicas.iter().map(|(_, replica)| replica.state().proof_status());
         statuses.find_map(|status| status.provers.get(&machine.party())?.as_ref()?.alarm.clone())
     }
 
-    /// Waits until every replica has an alarm about this prover. A deceived prover refuses to attest the false records,
-    /// and a Byzantine prover contradicts another prover.
+    /// Waits until every replica has recorded an alarm for the prover on `machine`. The alarm arises when a prover
+    /// refuses to attest falsified records, or when a Byzantine prover contradicts another prover.
     async fn await_alarm(&self, machine: &ProverHost) {
         let deadline = Instant::now() + REPLICATION_TIMEOUT;
         let alarmed = |status: &ProofProgress| {
@@ -356,7 +358,8 @@ impl ProverHost {
     }
 }
 
-/// Falsifies the records that a deceived prover receives: the first transaction of each batch gets another outcome.
+/// Changes the outcome of the first transaction in an encoded batch record, to simulate a node that serves false
+/// records to a prover.
 fn falsify_first_outcome(record: Bytes) -> Bytes {
     let Ok(mut batch) = from_slice::<BatchRecord>(&record) else { return record };
     let log_time = batch.head.log_time;

@@ -15,7 +15,7 @@ use crate::check::order::find_contradiction;
 use crate::history::{ClientCall, ConsistencyLevel, Journal, Operation, OperationId, ReadResult, ReportedOutcome};
 use crate::sim::world::{Simulation, TraceEvent};
 
-/// All calls of all clients. Clones share the journal.
+/// Records the calls of all simulated clients, and checks each response as it arrives. Clones share the same journal.
 #[derive(Debug, Clone)]
 pub struct Recorder {
     world: Simulation,
@@ -46,13 +46,13 @@ pub(super) fn reported_outcome(decision: &Decision) -> Option<ReportedOutcome> {
 }
 
 impl Recorder {
-    /// A history that records into this journal.
+    /// Creates a recorder that writes to `journal`.
     #[must_use]
     pub fn new(world: &Simulation, journal: &Arc<Mutex<Journal>>) -> Self {
         Self { world: world.clone(), journal: Arc::clone(journal), state: Arc::default() }
     }
 
-    /// All calls so far.
+    /// Returns all client operations recorded so far.
     pub fn operations(&self) -> Vec<Operation> {
         self.journal.lock().operations().to_vec()
     }

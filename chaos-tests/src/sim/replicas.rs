@@ -1,4 +1,5 @@
-//! The checks at the end of a simulation: all running replicas against each other and against what clients know.
+//! The final checks of a simulation, which compare the running replicas with each other and with the responses that
+//! clients received.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,12 +21,12 @@ use crate::sim::cluster::SimCluster;
 use crate::sim::observations::Observations;
 use crate::sim::world::Simulation;
 
-/// Number of old heads whose consistency is proved, and of receipts that are verified, per replica.
+/// The number of consistency proofs, and the number of receipts, that are verified for each replica.
 const SAMPLES: usize = 8;
 /// Number of outcomes that are looked up per replica.
 const OUTCOME_LOOKUPS: usize = 64;
-/// How far a clock may be off after drift and repeated jumps, in milliseconds. Only the one clock that may be wholly wrong
-/// exceeds this.
+/// The maximum error of a node's clock after drift and repeated jumps, in milliseconds. Only the first node's clock,
+/// which may jump by days, can exceed it.
 pub(super) const CLOCK_SKEW_MS_MAX: u64 = 300_000;
 /// How long a receipt may take when no fault is active.
 const RECEIPT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -79,7 +80,7 @@ pub(super) async fn check(
     }
 }
 
-/// Why a replica's history cannot be read from its first batch.
+/// The reason why a replica's complete history cannot be read.
 #[derive(Debug, thiserror::Error)]
 enum HistoryGap {
     /// The batch was pruned before it was observed. Log time can jump with the clocks, and a batch that is applied
@@ -90,7 +91,7 @@ enum HistoryGap {
     Lost(String),
 }
 
-/// The complete history of a replica; batches that it has pruned come from the observations.
+/// Returns a replica's complete history, taking any batches that the replica has pruned from `observations`.
 fn all_batches(replica: &Replica, observations: &Observations) -> Result<Vec<Arc<BatchRecord>>, HistoryGap> {
     let state = replica.state();
     let read = |number| match state.batch(number) {
@@ -108,7 +109,8 @@ fn retained_batches<'a>(replica: &Replica, batches: &'a [Arc<BatchRecord>]) -> &
     batches.get(pruned_count..).unwrap_or_default()
 }
 
-/// Invariant 5: every replica has the same history, and has pruned it up to the same batch.
+/// Checks that a replica has the same history as the first replica, and has pruned it up to the same batch (invariant 5
+/// in `docs/concepts/testing.md`).
 fn compare_history(
     world: &Simulation,
     observations: &Observations,
@@ -175,7 +177,7 @@ fn compare_tables(world: &Simulation, id: NodeId, replica: &Replica, model: &Log
     }
 }
 
-/// Checks that log time is never far in the future: most clocks are off by some seconds only.
+/// Checks that no batch's log time is far in the future, given that a majority of the clocks is roughly correct.
 fn check_log_time(world: &Simulation, batches: &[Arc<BatchRecord>]) {
     world.count_checks(Property::LogTime, batches.len());
     let latest = NodeClock::exact(world).unix_millis().saturating_add(CLOCK_SKEW_MS_MAX);
@@ -194,7 +196,8 @@ fn sample<T>(items: &[T]) -> impl Iterator<Item = &T> {
     items.iter().rev().step_by(step)
 }
 
-/// Invariant 10: heads are append-only.
+/// Checks that the log is append-only, by verifying consistency proofs from a sample of old heads to the newest head
+/// (invariant 10 in `docs/concepts/testing.md`).
 fn prove_consistency(world: &Simulation, id: NodeId, replica: &Replica, batches: &[Arc<BatchRecord>]) {
     let Some(newest) = batches.last().map(|batch| batch.head) else { return };
     for old in sample(retained_batches(replica, batches)).map(|batch| batch.head) {

@@ -1,4 +1,4 @@
-//! Runs one seed from beginning to end.
+//! Runs the cluster simulation for one seed, from setup to the final checks.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -48,21 +48,21 @@ use crate::sim::swaps;
 use crate::sim::world::Simulation;
 use crate::workload::WorkloadMarket;
 
-/// Virtual time of one step.
+/// The virtual time that each simulation step adds to the length of a run.
 const STEP_DURATION: Duration = Duration::from_millis(500);
 /// How far log time may be behind the earliest clock, in milliseconds.
 const LOG_TIME_LAG_MS_MAX: u64 = 2_000;
 /// How long the cluster may take to recover after the last fault.
 pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The result of one seed.
+/// The result of running the simulation with one seed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SeedReport {
-    /// The seed that repeats this run.
+    /// The seed that reproduces this run.
     pub seed: u64,
-    /// Number of steps.
+    /// The configured length of the run, in simulation steps.
     pub steps: u32,
-    /// The command that repeats this execution.
+    /// The command line that reproduces this run.
     pub command: String,
     /// Hash over all events, identical in every run of the seed.
     pub trace_hash: String,
@@ -76,13 +76,13 @@ pub struct SeedReport {
     pub operations: usize,
     /// Number of transactions whose outcome a client knows.
     pub acknowledged: usize,
-    /// Number of batches at the end.
+    /// The number of batches in the ledger at the end of the run.
     pub batches: u64,
     /// Number of replicas that have purged the beginning of their log after a snapshot.
     pub compacted_logs: usize,
     /// Nodes that stopped on their own, with the reasons.
     pub stopped_nodes: BTreeMap<NodeId, String>,
-    /// The faults, in order.
+    /// The faults that were injected, in chronological order.
     pub schedule: Vec<ScheduledFault>,
     /// Virtual time of the first violation.
     pub first_violation_at: Option<Duration>,
@@ -94,7 +94,7 @@ pub struct SeedReport {
     pub tallies: BTreeMap<&'static str, u64>,
 }
 
-/// State that outlives a run that panics.
+/// The run state that survives a panic, so that a report can still be built.
 #[derive(Debug, Default)]
 pub(super) struct RunArtifacts {
     pub(super) world: OnceLock<Simulation>,
@@ -103,7 +103,7 @@ pub(super) struct RunArtifacts {
 }
 
 impl SeedReport {
-    /// The report of a run that ended early, as far as it got.
+    /// Builds a partial report for a run that was aborted by a panic.
     fn aborted(options: &SimulationOptions, artifacts: &RunArtifacts) -> Self {
         let world = artifacts.world.get_or_init(|| Simulation::new(options.seed, false));
         world.violation(Property::NoUnexpectedExits, "the simulation did not finish");
@@ -171,7 +171,8 @@ impl SeedReport {
         .to_string()
     }
 
-    /// Number of steps until the first violation, and of faults until then.
+    /// Returns the number of steps and the number of faults up to the first violation, or `None` if there was no
+    /// violation.
     pub fn steps_and_faults_to_violation(&self) -> Option<(u128, usize)> {
         let first_violation_at = self.first_violation_at?;
         let faults = self.schedule.iter().filter(|fault| fault.started_at <= first_violation_at).count();
@@ -184,7 +185,7 @@ impl SeedReport {
     }
 }
 
-/// Runs one seed.
+/// Runs the simulation for one seed, and returns its report.
 ///
 /// # Panics
 /// If the runtime cannot be created.
@@ -210,7 +211,7 @@ pub fn seeded_runtime(seed: u64) -> Runtime {
         .expect("a runtime without input and output needs nothing of the operating system")
 }
 
-/// Runs one seed, and returns its clients' history too.
+/// Runs the simulation for one seed, and returns its report and the clients' operation history.
 ///
 /// # Panics
 /// If the runtime cannot be created.
@@ -227,7 +228,8 @@ pub fn simulate_with_history(options: &SimulationOptions) -> (SeedReport, Vec<Op
         false => runtime.block_on(run(options.clone(), &artifacts)),
     };
     let result = verifying_once(|| catch_unwind(AssertUnwindSafe(run_workload)));
-    // the panic was not in a task of the cluster: a check met a replica that had panicked, or the simulation has a bug
+    // Build a partial report if the main task panicked. That happens if a check uses a replica that has panicked, or if
+    // the simulator has a bug.
     let mut report =
         result.unwrap_or_else(|_reported_below| runtime.block_on(async { SeedReport::aborted(options, &artifacts) }));
     drop(runtime);
@@ -249,7 +251,8 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     );
     cluster_options.rtt_max = (links.is_some() || options.impairments).then_some(sites::RTT_MAX);
     if options.impairments {
-        // The bounds allow for one transfer of a wide transaction, but not for a snapshot after each, or for its expiry.
+        // Enlarge the log and disable pruning. The progress check allows time to transfer a large transaction once, but
+        // not for a snapshot after each one or for the transaction to expire.
         (cluster_options.log_bytes_max, cluster_options.keep_history_ms) = (4 << 20, None);
     }
     let protocol = cluster_options.protocol;
@@ -319,7 +322,8 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     if let Some(operator) = governing {
         operator.check_final_voters().await;
     }
-    // A node that missed the governors' appointment cannot know which nodes may now co-sign a state.
+    // Accept offered snapshots periodically, as an operator would. A node that missed the governors' appointment cannot
+    // know which nodes may now co-sign a snapshot's state.
     let operator = cluster
         .governors()
         .map(|_| tokio::spawn(cluster.clone().accept_offered_states_periodically(OPERATOR_CHECK_INTERVAL)));
@@ -335,7 +339,7 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     };
     check_recovery(&world, &cluster, &clients, &history).await;
     if let Some((nemesis, client)) = nemesis.zip(clients.first()) {
-        // After a violation, the cluster may not be healthy to begin with.
+        // Skip the sustained faults after a violation, because the cluster may already be unhealthy.
         for plan in WindowPlan::draw(&options).into_iter().take_while(|_| world.first_violation_at().is_none()) {
             nemesis.run_sustained_faults(plan, until, client, &market).await;
             check_recovery(&world, &cluster, &clients, &history).await;
@@ -374,18 +378,18 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     }
 }
 
-/// Share of ledgers that prune their history with the minimum retention period, in thousandths. It is drawn from a
-/// separate random stream, so that other seeds are unaffected.
+/// The share of runs in which the ledger prunes its history after the minimum retention period, in thousandths. The
+/// choice uses a separate random stream, so runs without pruning are unaffected.
 const PRUNING_PER_MILLE: u32 = 150;
 /// The validity period of transactions on a ledger that prunes its history. A ledger never prunes a transaction that
 /// may still be valid.
 pub(super) const PRUNING_VALIDITY: Duration = Duration::from_secs(5);
 /// Share of private ledgers that become private only during the run, in thousandths.
 const PRIVATE_LATER_PER_MILLE: u32 = 400;
-/// Number of clients. With fewer of them, more happens between two calls.
+/// The range from which a run draws its number of clients. Fewer clients leave more time for faults between two calls.
 const CLIENT_COUNTS: RangeInclusive<u64> = 2..=4;
-/// Share of clusters with a prover, in thousandths; not all have one, because the solver takes longer than everything else.
-/// If the kinds of faults are given, there is a prover only if one of them affects provers.
+/// The share of clusters that have a prover, in thousandths. The share is limited because the solver dominates the run
+/// time. A run with explicit fault kinds has a prover only if one of those kinds affects provers.
 const PROVER_PER_MILLE: u32 = 300;
 
 pub(super) fn draw_cluster(world: &Simulation, options: &SimulationOptions) -> ClusterOptions {
@@ -400,7 +404,8 @@ pub(super) fn draw_cluster(world: &Simulation, options: &SimulationOptions) -> C
     let mut provers = Vec::new();
     let may_be_proved = options.fault_kinds.is_empty() || options.fault_kinds.iter().any(|kind| kind.affects_provers());
     if may_be_proved && world.chance(PROVER_PER_MILLE) {
-        // Detecting a Byzantine prover requires a replay from the first batch, which a pruned history no longer has.
+        // Add faulty provers only if the ledger does not prune, because detecting a Byzantine prover requires a replay
+        // from the first batch.
         let others = [ProverBehaviour::Deceived, ProverBehaviour::Byzantine].into_iter();
         let others = others.filter(|_| world.chance(300) && !prunes_history);
         for behaviour in [ProverBehaviour::Honest].into_iter().chain(others) {
@@ -483,8 +488,8 @@ pub(super) async fn check_recovery(
     }
 }
 
-/// Checks that log time advances: new transactions get a time close to the earliest clock or later, not counting a clock that
-/// is wholly wrong. Retries, because a new leader first has to hear from the other clocks.
+/// Checks that a new transaction's log time is not far behind the slowest node clock, ignoring clocks with extreme
+/// skew. The check retries, because a new leader must first receive the other nodes' clock readings.
 async fn check_log_time_advances(world: &Simulation, cluster: &SimCluster, client: &SimClient, deadline: Instant) {
     world.count_checks(Property::LogTime, 1);
     loop {

@@ -28,7 +28,8 @@ use crate::workload::sdk::{CALL_TIMEOUT, ClientFault, DriverEnvironment, Running
 /// The client id under which the applications' submissions are recorded in the history.
 const CLIENT_ID: u64 = 102;
 const CLOCK_SKEW_MAX: Duration = Duration::from_millis(500);
-/// The results that the report counts, so that tests can tell that the workload reached them.
+/// The SDK call results that are counted in the report, each with its label. Tests use the counts to confirm that the
+/// workload produced each result.
 const RESULT_TALLY_LABELS: [(&str, &str); 6] = [
     ("repeat", "a call is a repeat"),
     ("rejected", "a call is rejected"),
@@ -43,7 +44,7 @@ pub(super) fn addresses() -> impl Iterator<Item = Address> {
     (0..=SPARE_HOST).map(address)
 }
 
-/// Starts the applications, and their own faults if the simulation has faults.
+/// Starts the SDK applications. If `has_faults` is set, also injects faults into their processes.
 pub(super) async fn start(
     world: &Simulation,
     network: &SimNetwork,
@@ -62,10 +63,11 @@ pub(super) async fn start(
     Some(applications)
 }
 
-/// Lets the applications finish, and checks their calls. This must precede the resubmission of transactions with unknown
-/// outcomes, which would also deliver transactions that the SDK knows no node has accepted.
+/// Waits for the SDK applications to finish, and checks their calls against the log. Call this before resubmitting
+/// transactions with unknown outcomes, because that could commit transactions that the SDK knows were never accepted.
 pub(super) async fn finish(world: &Simulation, cluster: &SimCluster, applications: SdkApplications) {
-    // Wrong clocks are a fault too: they delay expiries, and with a short retention period every submission.
+    // Correct the nodes' clocks first. A wrong clock delays expiries, and also delays every submission if the retention
+    // period is short.
     cluster.nodes().into_iter().for_each(|id| cluster.clock(id).jump(0, 0));
     let (parties, mut findings) = (applications.parties, CheckResults::default());
     let calls = applications.finish(&mut findings).await;
@@ -144,7 +146,7 @@ struct SimDriver {
     environment: SimEnvironment,
     host: usize,
     tasks: TaskGroup,
-    /// Empty until `connect` has succeeded.
+    /// The SDK driver, which is set once the `connect` request has succeeded.
     driver: Arc<OnceLock<Driver>>,
 }
 

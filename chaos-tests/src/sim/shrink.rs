@@ -13,7 +13,7 @@ use crate::sim::run::{SeedReport, simulate};
 /// Number of simulations after which the best result so far is returned.
 const RUNS_MAX: usize = 120;
 
-/// The reduced schedule.
+/// The result of shrinking a failing seed's fault schedule.
 #[derive(Debug)]
 pub struct ShrunkSchedule {
     /// The schedule numbers of the skipped faults.

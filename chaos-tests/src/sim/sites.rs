@@ -1,4 +1,5 @@
-//! Draws permanent latency and bandwidth between three sites.
+//! Generates random latencies and bandwidths for a simulated network that spans three sites. The values stay fixed for
+//! the whole run.
 
 use std::time::Duration;
 
@@ -7,12 +8,12 @@ use relay::Topology;
 use crate::rng::SeededRng;
 use crate::sim::options::SimulationOptions;
 
-/// The longest round trip that is drawn, which the default timers have to tolerate.
+/// The upper bound on the round-trip time between sites, which the nodes' default timers must tolerate.
 pub(super) const RTT_MAX: Duration = Duration::from_millis(100);
 /// Share of seeds that run across sites, in thousandths.
 const SITES_PER_MILLE: u32 = 150;
 
-/// The links between sites 1 and 2, 1 and 3, and 2 and 3.
+/// Random round-trip times and bandwidths for the links between three sites, in the order 1-2, 1-3 and 2-3.
 #[derive(Debug)]
 pub struct RandomSiteLinks {
     /// Round-trip times in milliseconds.
@@ -31,8 +32,8 @@ impl RandomSiteLinks {
         }
     }
 
-    /// The links of a simulation, if it runs across sites. A search for given kinds of faults stays on the faster local network.
-    /// Impairments bring their own delays.
+    /// Draws the links for a multi-site run, or returns `None` for a single-site run. Runs with explicit fault kinds
+    /// use one site because it is faster, and runs with impairments because those add their own delays.
     pub(super) fn draw(options: &SimulationOptions) -> Option<Self> {
         let is_multi_site = options.fault_kinds.is_empty()
             && !options.impairments

@@ -1,9 +1,9 @@
 //! A simulated attacker that tries every action that its stolen keys and certificates allow.
 //!
-//! On a governed ledger, a single stolen key must achieve nothing. Otherwise the ledger model would detect an invalid
-//! signature, or the governance model an unsigned change. In addition, a compromised validator certifies everything, a
-//! compromised prover signs false attestations ([`super::byzantine`]), and a compromised node corrupts the signatures
-//! that it serves to provers.
+//! On a governed ledger, an attacker with one stolen key must not be able to commit a forged transaction or an unsigned
+//! settings change. The ledger model and the governance model check this. In addition, a compromised validator
+//! certifies everything, a compromised prover signs false attestations ([`super::byzantine`]), and a compromised node
+//! corrupts the signatures that it serves to provers.
 
 mod bundles;
 mod changes;
@@ -30,17 +30,17 @@ use crate::sim::unknown_peer::Intruder;
 use crate::sim::world::Simulation;
 use crate::workload::WorkloadMarket;
 
-/// The node whose key is stolen first.
+/// The id of the node that the attacker controls when it has stolen a node key.
 pub(super) const STOLEN_NODE: NodeId = 1;
-/// Time between two attempts, in milliseconds.
+/// The range of pauses between two of the attacker's attempts, in milliseconds.
 const PAUSE_MILLIS: RangeInclusive<u64> = 10..=200;
-/// How long the last attempts may take, when no fault is active.
+/// The timeout for the attacker's final attempts, which run after all faults have ended.
 const FINAL_ATTEMPTS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The kind of key that an attacker has stolen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum StolenKey {
-    /// A node's key and certificate: it certifies, administers, and may lead.
+    /// A node's key and certificate, which can certify bundles, administer the cluster and act as the leader.
     Node,
     /// A validator's key and certificate.
     Validator,

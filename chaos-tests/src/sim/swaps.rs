@@ -1,4 +1,5 @@
-//! Connects the traders who swap (`workload/swaps.rs`) to a simulated cluster and its history.
+//! Runs the swap workload (`workload/swaps.rs`) on a simulated cluster, and records its submissions in the operation
+//! history.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,7 +33,8 @@ const DEADLINE: Duration = Duration::from_secs(3);
 struct ClientJournal {
     client_id: u64,
     history: Recorder,
-    /// The history ticket of each submission, by its first transaction, so that a retry is recorded as the same call.
+    /// The operation id of each submission, keyed by its first transaction, so that a retry is recorded as the same
+    /// operation.
     tickets: Mutex<BTreeMap<TransactionId, OperationId>>,
 }
 
@@ -49,7 +51,8 @@ impl SubmissionJournal for ClientJournal {
         else {
             return;
         };
-        // This rejection is not final, because the same bytes may be sequenced later.
+        // Do not record a `ValidityTooLong` rejection as final, because the same transaction may still be sequenced
+        // later.
         let is_final =
             |decision: &&Decision| !matches!(decision, Decision::Rejected(Rejection::ValidityTooLong { .. }));
         let outcomes =

@@ -30,7 +30,8 @@ pub(super) struct Intruder {
 }
 
 impl Intruder {
-    /// Sends the transaction to a node, with certificates in the names of all validators, signed with a key of its own.
+    /// Sends `transaction` to a node with a forged certificate for every validator. The certificates are signed with
+    /// the attacker's own key.
     pub(super) async fn send_with_forged_certificates(&self, node: NodeId, transaction: &Transaction) {
         let Some((_, replica)) = self.cluster.replica(node) else { return };
         let (configuration, stamp) = (replica.state().configuration(), replica.state().head().size);

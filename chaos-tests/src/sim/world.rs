@@ -1,8 +1,8 @@
 //! The state that a whole simulation shares: the seed's random numbers, virtual time, and the trace.
 //!
-//! Every random choice of the simulated world comes from here (a world derefs to its [`SeededRng`]), and every event is recorded
-//! here. Two runs of one seed draw the same numbers as long as the same events happen in the same order; equal hashes of
-//! the trace prove that they did.
+//! `Simulation` supplies every random choice (it dereferences to its [`SeededRng`]) and records every event. Two runs
+//! of one seed draw the same numbers as long as the same events happen in the same order, which equal trace hashes
+//! confirm.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
@@ -54,7 +54,7 @@ pub enum TraceEvent<'a> {
     Synced {
         /// The name of the disk.
         disk: &'a str,
-        /// Number of batches.
+        /// The number of write batches that the sync made durable.
         batches: usize,
     },
     /// A disk lost its power.
@@ -151,7 +151,8 @@ struct SimulationInner {
     tallies: Mutex<BTreeMap<&'static str, u64>>,
 }
 
-/// The trace is hashed in pieces of this size, which is many times as fast as line by line.
+/// The number of bytes of trace text to buffer before hashing. Hashing large chunks is much faster than hashing each
+/// line.
 const HASH_CHUNK_BYTES: usize = 64 * 1024;
 
 #[derive(Debug)]
@@ -276,12 +277,12 @@ impl Simulation {
         self.0.undecided_reason.get().cloned()
     }
 
-    /// The findings so far.
+    /// Returns the check counts and violations recorded so far.
     pub fn findings(&self) -> CheckResults {
         self.0.findings.lock().clone()
     }
 
-    /// A hash over all events so far, and their number.
+    /// Returns the hash of all trace events so far, and the number of those events.
     pub fn trace_digest(&self) -> (String, u64) {
         let trace = self.0.trace.lock();
         let hash = trace.hasher.clone().update(trace.unhashed_text.as_bytes()).finalize();

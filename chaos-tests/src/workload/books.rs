@@ -1,7 +1,8 @@
 //! Checks that a balance, plus the changes in the events after its cursor, equals any later balance.
 //!
-//! The settlement API, the wallet and a desk all write for the same parties. A mirror follows their events, and is compared with
-//! the SDK's balances and with the parties' unspent outputs. After a restore, everything connects again, but keeps the mirror.
+//! The settlement API, the wallet and a desk all submit transactions for the same parties. A local copy of the balances
+//! is updated from their events, and compared with the SDK's balances and the parties' unspent outputs. After a
+//! restore, all clients reconnect, and the local copy is retained.
 
 mod mirror;
 mod writers;
@@ -25,7 +26,7 @@ use writers::{WriteKind, Writers};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const THINK_TIME: std::ops::RangeInclusive<Duration> = Duration::from_millis(20)..=Duration::from_millis(600);
-/// How long it may take after the last fault until every kind of write has succeeded and the books reconcile.
+/// The time limit, after the last fault, for every kind of write to succeed and for the balances to reconcile.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(240);
 const WRITER_COUNT: usize = 3;
 
@@ -46,7 +47,7 @@ struct Firm {
     keys: [Key; 3],
     is_stopping: AtomicBool,
     mirror: Mutex<BalanceMirror>,
-    /// The latest error, for the report of a workload that does not finish.
+    /// The most recent error message, which is reported if the workload does not finish.
     last_error: Mutex<String>,
 }
 
@@ -82,8 +83,8 @@ impl Bookkeeping {
         Self { task: tokio::spawn(Arc::clone(&firm).run()), firm }
     }
 
-    /// Waits for the workload to finish, and returns the cause of each reset of the mirror. Call this after the faults
-    /// have ended.
+    /// Waits for the workload to finish, and returns the errors that forced the local copy of the balances to be reset.
+    /// Call this after the faults have ended.
     pub(crate) async fn finish(mut self, findings: &mut CheckResults) -> Vec<ErrorKind> {
         self.firm.is_stopping.store(true, Ordering::Relaxed);
         *self.firm.last_error.lock() = "no call has failed since".to_owned();
@@ -154,7 +155,8 @@ impl Firm {
                     Err(error) if error.kind() == ErrorKind::Restored => return Err(error),
                     result => self.pause_after(result.map_err(Into::into)).await,
                 }
-                // sometimes the reader falls behind the shortest retention period
+                // Occasionally pause for longer than the minimum retention period, so that the reader's cursor is
+                // pruned.
                 if self.rng.chance(15) && !self.is_stopping.load(Ordering::Relaxed) {
                     sleep(Duration::from_secs(15)).await;
                 }

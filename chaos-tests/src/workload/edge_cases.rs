@@ -11,9 +11,10 @@ use ledger::{AssetType, Command, Leg, Limits, Party, Quantity, Rejection, Sequen
 use crate::check::{Property, PropertyViolation};
 use crate::rng::SeededRng;
 
-/// Any two of these amounts add up to more than a quantity can hold.
+/// Amounts so large that the sum of any two overflows a `Quantity`.
 const HUGE_AMOUNTS: [i128; 4] = [1 << 126, (1 << 126) + 1, i128::MAX - 1, i128::MAX];
-/// The share of sizes that are exactly at their limit, in thousandths. It is small because such transactions are slow to prove.
+/// The probability, in thousandths, that an edge case uses the largest size that the ledger allows. It is low because
+/// such transactions are slow to prove.
 const AT_LIMIT_PER_MILLE: u32 = 40;
 const ALLOCATION_VALIDITY: Duration = Duration::from_secs(30 * 86_400);
 const ONE_UNIT: Quantity = Quantity::new(1);
@@ -45,7 +46,7 @@ pub(crate) struct EdgeClient {
     at_limit_per_mille: u32,
     /// The keys of the current case's parties. The first party issues the assets.
     keys: [Key; 2],
-    /// The log size that covers every outcome received.
+    /// One more than the highest log position among the outcomes that this client has received.
     acknowledged_size: Sequence,
 }
 
@@ -226,7 +227,8 @@ impl EdgeClient {
             if let Outcome::Committed { record, .. } | Outcome::Rejected { record: Some(record), .. } = outcome {
                 self.acknowledged_size = self.acknowledged_size.max(record.sequence.plus(1));
             }
-            // a delay can cause these rejections, and the replay checks whether it did
+            // Treat a rejection as a violation unless a delay can cause it. The log replay checks whether such
+            // rejections were justified.
             if let Some(rejection) = outcome.rejection()
                 && !matches!(
                     rejection,

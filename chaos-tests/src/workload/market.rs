@@ -23,17 +23,18 @@ use crate::rng::SeededRng;
 
 /// Number of parties that trade.
 const PARTY_COUNT: u64 = 6;
-/// Number of assets; each of the first parties issues one.
+/// The number of assets. Each asset is issued by a different trading party.
 const ASSET_COUNT: usize = 2;
 /// The maximum number of cached positions. The oldest are evicted first, because most of them are spent.
 const POSITIONS_MAX: usize = 60;
 
-/// Number of registers: parties that hold one position each, which is replaced again and again.
+/// The number of registers for the linearizability check. A register is a party with a single position that clients
+/// repeatedly replace.
 const REGISTER_COUNT: u64 = 3;
-/// How long most transactions stay valid, unless a ledger that prunes its history needs less: longer than any simulation,
-/// whatever the clocks show.
+/// The default validity period of a transaction. It outlasts any simulation, even with clock skew. A ledger that prunes
+/// its history may need a shorter period.
 pub(super) const VALIDITY: Duration = Duration::from_secs(3_600);
-/// Initial quantity of the hot position, out of which everybody is paid.
+/// The initial quantity of the hot position, the single position that all clients compete to pay from.
 const HOT_QUANTITY: i128 = 1_000_000_000;
 
 /// The parties, assets and known outputs from which clients build transactions. Clones share the state.
@@ -44,7 +45,7 @@ pub struct WorkloadMarket {
     pub(super) identity: LedgerIdentity,
     /// How long most transactions stay valid.
     pub(super) validity: Duration,
-    /// The smallest log size of a head that transactions may refer to.
+    /// The minimum log size of a head that a transaction may cite as its `seen_head`. Earlier heads are ignored.
     head_size_min: Sequence,
     pub(crate) has_references: bool,
     pub(crate) has_joint_commands: bool,
@@ -59,7 +60,7 @@ pub struct WorkloadMarket {
 struct MarketState {
     positions: Vec<(Origin, Position)>,
     proposals: Vec<FundedTerms>,
-    /// The last known position of each register and of the hot party.
+    /// The last known position of each party whose single position all clients compete to spend.
     contended_positions: BTreeMap<Party, (Origin, Position)>,
     /// The first output of each transaction that competes for a contended position. A losing client learns only the
     /// winner's transaction id, and looks up the new position here.
@@ -70,7 +71,7 @@ struct MarketState {
     last_terms: Option<Terms>,
 }
 
-/// Terms to which the payer of the first leg has locked its funds.
+/// A proposal: the terms of a trade, and the allocation that holds the funds of its first leg in escrow.
 #[derive(Debug, Clone)]
 pub(super) struct FundedTerms {
     pub(super) terms: Terms,
@@ -79,7 +80,7 @@ pub(super) struct FundedTerms {
 }
 
 impl WorkloadMarket {
-    /// A market whose keys come from the seed. Nothing is issued yet.
+    /// Creates a market with keys drawn from `rng`. No assets are issued yet.
     ///
     /// # Panics
     /// Never: the symbols are well formed.
@@ -127,7 +128,8 @@ impl WorkloadMarket {
         Self { has_joint_commands: false, ..self }
     }
 
-    /// Adapts the market to a running ledger with `settings`, whose log before `start` is unknown to the checks.
+    /// Adapts the market to the `settings` of a ledger that is already running. Transactions will not cite heads before
+    /// `start`, because the checker does not read that part of the log.
     #[must_use]
     pub fn for_running_ledger(self, start: &Head, settings: &GovernedSettings) -> Self {
         // A transaction must not outlive the retention period. Using half of the period leaves room for clock
@@ -168,25 +170,27 @@ impl WorkloadMarket {
         self.registers.iter().map(SigningKey::party).collect()
     }
 
-    /// A party whose holdings are worth reading: a trading party or a register.
+    /// Picks a random party whose holdings a client can read: a trading party, or a register of the linearizability
+    /// check.
     pub fn random_holder(&self) -> Party {
         let register = self.rng.pick(&self.registers).map(SigningKey::party);
         if self.rng.chance(400) { register.unwrap_or_else(|| self.random_party()) } else { self.random_party() }
     }
 
-    /// The transactions that create the registers and the hot position. Commit them before anything else.
+    /// Returns the transactions that issue the positions that clients compete to spend. Commit them before any other
+    /// transaction.
     pub fn setup_transactions(&self) -> Vec<Transaction> {
         let registers = self.registers.iter().map(|key| self.issue_to(key.party(), Quantity::new(1)));
         registers.chain([self.issue_to(self.hot_key.party(), Quantity::new(HOT_QUANTITY))]).collect()
     }
 
-    /// The last known position of a random register.
+    /// Picks a random register of the linearizability check, and returns its last known position.
     pub(super) fn random_register(&self) -> Option<(Origin, Position)> {
         let party = self.rng.pick(&self.registers)?.party();
         self.state.lock().contended_positions.get(&party).copied()
     }
 
-    /// The last known hot position.
+    /// Returns the last known state of the hot position, the single position that all clients compete to pay from.
     pub(super) fn hot_position(&self) -> Option<(Origin, Position)> {
         self.state.lock().contended_positions.get(&self.hot_key.party()).copied()
     }
@@ -196,7 +200,7 @@ impl WorkloadMarket {
         self.state.lock().competing_outputs.insert(id, created);
     }
 
-    /// How many transactions the last seen head covers.
+    /// Returns the log size of the last head that a client has observed, or 0 if there is none.
     pub fn seen_size(&self) -> Sequence {
         self.last_seen_head().map(|seen| seen.size).unwrap_or_default()
     }
@@ -279,7 +283,8 @@ impl WorkloadMarket {
         }
     }
 
-    /// Updates the last known contended position, from the winner itself or from a loser that names it.
+    /// Updates the cached position after a race to spend it. The new position is the output of `member` if it
+    /// committed, or of the winning transaction that its rejection identifies.
     fn update_contended(&self, member: &Transaction, outcome: &RecordedOutcome) {
         let mut state = self.state.lock();
         let (winner, created) = match outcome {
@@ -291,7 +296,8 @@ impl WorkloadMarket {
         };
         let Some(created) = created.filter(|created| self.is_contended(&created.owner)) else { return };
         let current = state.contended_positions.get(&created.owner).map(|(origin, _)| *origin);
-        // a current position that this transaction did not try to spend is newer than the result of this race
+        // Update the cached position only if this transaction tried to spend it. Otherwise the cache is already newer
+        // than this outcome.
         let spent_origin = match &member.body.intent {
             Intent::Movements(movements) => movements.inputs.first().map(|input| input.origin),
             Intent::Command(_) => None,

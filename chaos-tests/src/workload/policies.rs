@@ -31,10 +31,11 @@ pub(crate) use owner::{Owner, OwnerStep};
 
 const THINK_TIME: RangeInclusive<Duration> = Duration::from_millis(20)..=Duration::from_millis(400);
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long the clients may take to finish after the last fault. Recoveries wait while log time is ahead of the clocks.
+/// How long the clients may take to finish after the last fault. It is long, because key recoveries are delayed while
+/// log time is ahead of the clocks.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// The running clients. Dropping this value aborts them.
+/// The running clients of the key rotation workload. Dropping this value aborts them.
 pub(crate) struct PolicyWorkload {
     connection: Arc<PolicyConnection>,
     tasks: JoinSet<()>,
@@ -87,7 +88,7 @@ impl PolicyWorkload {
         self.connection.journal.ignore_responses();
     }
 
-    /// How often each kind of step has completed.
+    /// Returns how many times each kind of workload step has completed, by label.
     pub(crate) fn tallies(&self) -> BTreeMap<&'static str, u64> {
         self.connection.tallies.lock().clone()
     }
@@ -98,7 +99,8 @@ impl PolicyWorkload {
     }
 }
 
-/// Takes random steps, and ends with a recovery. After each step, a new party takes over with the given probability.
+/// Runs random [`OwnerStep`]s until the workload stops, and then one key recovery. After each step, `owner` is replaced
+/// by a new party with probability `replaced_per_mille`.
 async fn keep_rotating(connection: Arc<PolicyConnection>, mut owner: Owner, replaced_per_mille: u32) {
     while let Some(&step) = connection.rng.pick(&OwnerStep::ALL).filter(|_| connection.is_running()) {
         sleep(connection.rng.duration_between(&THINK_TIME)).await;
@@ -110,8 +112,8 @@ async fn keep_rotating(connection: Arc<PolicyConnection>, mut owner: Owner, repl
     Box::pin(owner.run_step(OwnerStep::Recover)).await;
 }
 
-/// Repeatedly sends requests with previously used keys. Prefers the newest keys, so that the requests race with their
-/// rotation.
+/// Repeatedly sends requests signed with current or replaced keys. Prefers the newest keys, so that the requests race
+/// with the rotation that replaces those keys.
 async fn keep_trying_old_keys(connection: Arc<PolicyConnection>) {
     while connection.is_running() {
         sleep(connection.rng.duration_between(&THINK_TIME) / 2).await;

@@ -4,7 +4,8 @@
 //! scenarios ─► pool (repeats each call until its result is definite) ─► drivers ─► SDK ─► cluster
 //!                └─► history ─► check::sdk                 faults ──────────┘
 //! ```
-//! The workload plays the application's database: it holds the references and cursors, so they survive a driver's crash.
+//! The workload acts as the application's database. It stores the references and cursors, so that they survive the
+//! crash of an SDK driver process.
 
 mod pool;
 mod faults;
@@ -33,7 +34,8 @@ use scenarios::{SYMBOLS, Scenarios};
 
 /// Number of scenarios that run concurrently.
 const WORKERS: usize = 5;
-/// The least number of scenarios per worker, so that a slow machine or a long outage still leaves enough to check.
+/// The minimum number of scenarios per worker, so that a run has enough calls to check even on a slow machine or after
+/// a long outage.
 const SCENARIOS_MIN: usize = 6;
 const THINK_TIME: RangeInclusive<Duration> = Duration::from_millis(20)..=Duration::from_millis(400);
 /// How long the drivers may take to start and to fund the traders.
@@ -41,7 +43,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long all calls may take to get a definite result after the last fault.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The applications of a run. Dropping this value kills them.
+/// The application processes that call the SDK during a test run. Dropping this value kills them.
 pub(crate) struct SdkApplications {
     pub(crate) parties: [Party; 4],
     scenarios: Arc<Scenarios>,
@@ -82,8 +84,8 @@ impl SdkApplications {
         Ok(())
     }
 
-    /// Runs scenarios, event readers and these faults in the background. They continue until [`Self::finish`] has been called
-    /// and each fault has been injected.
+    /// Starts the scenarios, the event readers and the injection of `faults` in the background. They continue until
+    /// [`Self::finish`] has been called and each fault has been injected.
     pub(crate) fn start(&self, faults: &'static [ClientFault]) {
         let (scenarios, is_stopping) = (Arc::clone(&self.scenarios), Arc::clone(&self.is_stopping));
         drop(self.scenarios.pool.tasks.spawn(async move {
@@ -142,7 +144,7 @@ async fn inject(scenarios: &Scenarios, faults: &[ClientFault], is_stopping: &Ato
     }
 }
 
-/// Runs one scenario after another until both flags are set.
+/// Runs random scenarios until both `stop_flags` are set and at least `SCENARIOS_MIN` scenarios have run.
 async fn run_scenarios(scenarios: &Scenarios, stop_flags: [&AtomicBool; 2]) {
     let is_over = || stop_flags.iter().all(|flag| flag.load(Ordering::Relaxed));
     for _ in (0..).take_while(|done| *done < SCENARIOS_MIN || !is_over()) {

@@ -35,7 +35,8 @@ const OFFER_VALIDITY: Duration = Duration::from_secs(3);
 const STRATEGY_TIMEOUT: Duration = Duration::from_secs(4);
 /// Initial quantity of each party's assets.
 const INITIAL_HOLDING: i128 = 1_000_000_000;
-/// The time after the last fault within which every party must have swapped and every claim must be released.
+/// The time after the last fault within which every party must complete a swap and release all positions that it has
+/// reserved.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug)]
@@ -45,7 +46,7 @@ struct SwapTrader {
     swapper: Swapper,
 }
 
-/// The parties, and the record of their swaps.
+/// The parties of the swap workload, and the reference model that records their swaps.
 #[derive(Debug)]
 pub(crate) struct SwapTraders {
     client: Client,
@@ -115,7 +116,7 @@ impl SwapTraders {
         }
     }
 
-    /// Terms in which each party pays the next one.
+    /// Generates terms in which each of `parties` pays the next party, and records the terms as agreed.
     fn agree_terms(&self, parties: &[Party]) -> Terms {
         let assets = self.assets.iter().cycle().skip(usize::from(self.rng.chance(500)));
         let payments = parties.iter().zip(parties.iter().cycle().skip(1)).zip(assets);
@@ -191,7 +192,8 @@ impl SwapTraders {
         }
     }
 
-    /// Checks after the faults that every party swaps again, and that every claim ends.
+    /// Checks that, once the faults have ended, every party can swap again and releases all positions that it has
+    /// reserved.
     pub(crate) async fn check_recovery(&self, findings: &mut CheckResults) {
         let deadline = Instant::now() + RECOVERY_TIMEOUT;
         findings.count_checks(Property::Recovery, 2 * self.traders.len());

@@ -1,4 +1,4 @@
-//! The transactions of the workload, valid and invalid ones.
+//! Generates the workload's valid and invalid transactions.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use seams::saturating;
 
 use super::market::{FundedTerms, VALIDITY, WorkloadMarket};
 
-/// How long the few transactions stay valid that are meant to expire.
+/// The validity period of the few transactions that are intended to expire.
 const SHORT_VALIDITY: Duration = Duration::from_millis(1_500);
 /// One in every `REFERENCED_EVERY` payments or proposals has a reference.
 const REFERENCED_EVERY: u64 = 7;
@@ -23,25 +23,25 @@ const REFERENCES_PER_PARTY: u64 = 8;
 /// asset instead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TradeKind {
-    /// New supply for some party.
+    /// Issues a random asset to a random party.
     Issue,
-    /// Replaces a register's position.
+    /// Writes to a register of the linearizability check, by replacing the single position of the register's party.
     Register,
-    /// A payment out of the hot position, for which all clients compete.
+    /// A payment from the hot position, the single position that all clients compete to spend.
     Hot,
     /// A payment, which needs no counterparty's signature.
     Transfer,
     /// Two payments that spend the same position.
     DoubleSpend,
-    /// Locks one leg of a swap to its terms.
+    /// Proposes a swap, and puts the funds of its first leg in escrow.
     Propose,
     /// Accepts a swap and settles it.
     Settle,
-    /// Returns a locked leg: withdrawn, rejected or expired.
+    /// Refunds a proposal's allocation by withdrawal, rejection or expiry.
     ReturnAllocation,
     /// Two payments that take effect together or not at all.
     Group,
-    /// A command: its inputs are chosen when it is applied.
+    /// A command, which is a transaction whose inputs the ledger selects when it applies the transaction.
     Command,
     /// A payment with invalid signatures.
     Forgery,
@@ -88,7 +88,7 @@ impl WorkloadMarket {
         self.draw_from(&TRADE_MIX)
     }
 
-    /// Like [`Self::draw`], from these kinds only. A kind that is listed twice is drawn twice as often.
+    /// Draws a client's next submissions from `kinds` only. A kind that is listed twice is drawn twice as often.
     #[must_use]
     pub fn draw_from(&self, kinds: &[TradeKind]) -> Vec<Vec<Transaction>> {
         let single = |body: Option<Body>| body.map(|body| vec![vec![self.sign(body)]]);
@@ -108,12 +108,13 @@ impl WorkloadMarket {
         drawn.unwrap_or_else(|| vec![vec![self.issue()]])
     }
 
-    /// Issues some asset to some party.
+    /// Builds a transaction that issues a random asset to a random party.
     pub fn issue(&self) -> Transaction {
         self.issue_to(self.random_party(), Quantity::new(i128::from(self.rng.between(100..=10_000))))
     }
 
-    /// Issues one unit to each of this many new parties. Their keys make the transaction large even when it is packed.
+    /// Builds a transaction that issues one unit to each of `receivers` new parties. Their random ids keep the
+    /// transaction large even after compression.
     #[must_use]
     pub fn wide_issue(&self, receivers: u16) -> Transaction {
         let asset = self.random_asset();
@@ -128,7 +129,7 @@ impl WorkloadMarket {
         self.sign(Body { valid_until: self.time_from_now(Duration::from_secs(300)), ..body })
     }
 
-    /// Issues some asset to this party.
+    /// Builds a transaction that issues `quantity` of a random asset to `owner`.
     pub(super) fn issue_to(&self, owner: Party, quantity: Quantity) -> Transaction {
         let asset = self.random_asset();
         let position = Position { asset, owner, quantity };
@@ -142,7 +143,8 @@ impl WorkloadMarket {
         ))
     }
 
-    /// Replaces a register's position by a new one. Of all transactions that spend the same position, at most one wins.
+    /// Builds a write to a register of the linearizability check, which spends and recreates the register's position.
+    /// At most one transaction that spends a given position can commit.
     fn replace_register(&self) -> Option<Transaction> {
         let (origin, position) = self.random_register()?;
         let outputs = vec![Contract::Position(position)];
@@ -152,7 +154,8 @@ impl WorkloadMarket {
         Some(transaction)
     }
 
-    /// Pays one unit out of the hot position, and returns the rest to its owner.
+    /// Builds a payment of one unit from the position that all clients compete to spend, with the change returned to
+    /// its owner.
     fn pay_from_hot_position(&self) -> Option<Transaction> {
         let (origin, position) = self.hot_position()?;
         let one = Quantity::new(1);
@@ -173,7 +176,7 @@ impl WorkloadMarket {
         ))
     }
 
-    /// Pays a part of a position to this party, and returns the rest to its owner.
+    /// Builds a payment of a random part of `position` to `to`, with the change returned to its owner.
     fn pay(&self, origin: Origin, position: Position, to: Party) -> Body {
         let paid = self.random_part_of(position.quantity);
         let mut outputs = vec![Contract::Position(Position { owner: to, quantity: paid, ..position })];
@@ -194,7 +197,8 @@ impl WorkloadMarket {
         Some(vec![vec![pay()], vec![pay()]])
     }
 
-    /// Locks a position to terms under which another party shall pay another asset.
+    /// Builds a swap proposal that puts part of a random position in escrow, in exchange for a payment from another
+    /// party.
     fn propose(&self) -> Option<Body> {
         let (origin, position) = self.random_position()?;
         let payer = position.owner;
@@ -257,7 +261,8 @@ impl WorkloadMarket {
         Some(self.body(signers, Intent::Movements(movements)))
     }
 
-    /// Returns an allocation: withdrawn by its payer, rejected by its counterparty, or expired.
+    /// Builds a transaction that refunds an allocation, through withdrawal by its payer, rejection by its counterparty,
+    /// or expiry.
     fn return_allocation(&self) -> Option<Body> {
         let FundedTerms { terms, origin, allocation } = self.random_proposal()?;
         let counterparty = terms.legs.first()?.receiver;
@@ -338,7 +343,7 @@ impl WorkloadMarket {
         body
     }
 
-    /// Returns the time that is `time` from now, by the client's clock, which is correct.
+    /// Returns the current time plus the duration `time`. It uses the client's clock, which is never skewed.
     fn time_from_now(&self, time: Duration) -> LogTime {
         let millis = saturating::millis(time);
         LogTime::from_unix_millis(self.clock.unix_millis().saturating_add(millis))

@@ -1,4 +1,5 @@
-//! Provers lose their keys and disks, and the archive is interrupted, on simulated ledgers that prune.
+//! Tests that the archive of a simulated, pruning ledger stays complete while provers lose their keys and disks and
+//! archiving is interrupted.
 
 use chaos_tests::check::Property;
 use chaos_tests::{SimulationOptions, simulate};

@@ -1,4 +1,4 @@
-//! The availability and coverage checks, and simulated clusters under sustained faults.
+//! Tests the availability and coverage checks, and that simulated clusters keep committing under sustained faults.
 
 use std::time::Duration;
 
@@ -16,12 +16,12 @@ use crate::simulation::simulate_many;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Maps each second of a window to the second in which the transaction that commits then was submitted, or to `None` if
-/// nothing commits.
+/// A test client's commit schedule. Given the current second, it returns the submission second of the transaction that
+/// commits now, or `None` if nothing commits.
 type CommitSchedule = fn(u32) -> Option<u32>;
 
-/// Returns whether the availability check passes for a fault of at least three seconds, with one client that follows
-/// `commits` and another that always commits.
+/// Returns whether the availability check passes during a fault of at least three seconds. One client commits on the
+/// schedule `commits`, and a second client commits every second.
 async fn is_available(route: ClientRoute, commits: CommitSchedule) -> bool {
     let (started_at, mut tasks) = (Instant::now(), JoinSet::new());
     let monitor = AvailabilityMonitor::new(started_at, Duration::ZERO);

@@ -34,7 +34,7 @@ pub(crate) struct Detection {
 }
 
 impl BugSearch {
-    /// Whether this violation is the intended one.
+    /// Returns whether `violation` is the violation that the injected bug is expected to cause.
     fn is_intended(&self, report: &SeedReport, violation: &PropertyViolation) -> bool {
         if violation.property != Property::NoUnexpectedExits {
             return self.expected_properties.contains(&violation.property)
@@ -50,7 +50,8 @@ impl BugSearch {
             .any(|reason| violation.description.ends_with(reason))
     }
 
-    /// The first seed that finds the bug.
+    /// Runs seeds in order, and returns the first detection of the bug, or `None` if no seed up to `seeds_max` detects
+    /// it.
     pub(crate) fn find(&self) -> Option<Detection> {
         assert!(
             !self.expected_properties.contains(&Property::NoUnexpectedExits),
@@ -63,14 +64,15 @@ impl BugSearch {
         })
     }
 
-    /// A table row: the bug, the layer that had to find it, and the violation.
+    /// Formats a report row with the bug, the test layer that must detect it, and the violation found.
     fn table_row(&self, found: Option<&Detection>) -> String {
         let BugSearch { name, description, layer, seeds_max, .. } = self;
         let Some(Detection { seed, violation, report }) = found else {
             return format!("| `{name}` | {description} | {layer}: NOT FOUND within {seeds_max} |");
         };
         let is_stop = violation.property == Property::NoUnexpectedExits;
-        // without the check, the replica would have continued with a different state
+        // If a node stopped itself, report the property that would otherwise have been violated. The default is that
+        // replicas have equal state.
         let threatened = self.expected_properties.first().unwrap_or(&Property::EqualReplicas);
         let property_label = if is_stop { threatened } else { &violation.property }.label();
         let suffix = if is_stop { ", by a check that stops the node" } else { "" };

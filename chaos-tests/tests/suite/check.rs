@@ -1,4 +1,4 @@
-//! Tests the checks: each finds its own kind of error in a history that was correct before.
+//! Tests the history checkers. Each checker must detect errors that are injected into an otherwise correct history.
 
 mod recorded_run;
 

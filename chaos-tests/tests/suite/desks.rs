@@ -1,4 +1,4 @@
-//! Firms settle through desks on simulated clusters, and their books are checked.
+//! Simulates firms that settle through desks, and checks their settlements and balances.
 
 use chaos_tests::check::Property;
 use chaos_tests::{SimulationOptions, simulate};

@@ -9,7 +9,7 @@ use chaos_tests::sim::world::Simulation;
 use seams::sync::Mutex;
 use storage::{KvChanges, KvStore, LogBatch, LogEngine, MetaKey, StorageFault, Table, WriteOptions, conformance};
 
-/// Returns disks by name. A name that was used before returns the same disk, with its content.
+/// Returns a function that gets or creates a simulated disk by name. The same name always returns the same disk.
 fn disks() -> impl Fn(&str) -> SimDisk {
     let world = Simulation::new(1, false);
     let disks: Mutex<BTreeMap<String, SimDisk>> = Mutex::default();

@@ -1,4 +1,5 @@
-//! Every batch is attested despite extreme transactions and slow provers, and the check for that can fail.
+//! Tests that every batch is attested despite extreme transactions and slow provers, and that the liveness check
+//! detects a prover that never catches up.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! All machines start together, one of them on an old copy of its disk.
+//! Tests the first election after all nodes restart together, when one node's disk has been rolled back.
 
 use std::time::Duration;
 
@@ -11,10 +11,11 @@ use tokio::time::{Instant, sleep};
 use crate::three_nodes::ThreeNodes;
 
 const SECOND: Duration = Duration::from_secs(1);
-/// A retention period that no node starts with. Tests commit it as a recognisable write.
+/// A non-default retention period. Tests commit this setting as a write that they can recognise later.
 const MARKER_RETENTION_MS: Option<u64> = Some(77 * 86_400_000);
 
-/// Whether a commit that only two nodes have stored survives when one of them is rolled back and the other starts last.
+/// Commits a write on two of three nodes, rolls back the follower's disk, and restarts all nodes, the old leader last.
+/// Returns whether the write survives.
 async fn commit_survives(seed: u64, first_election_grace: Duration) -> bool {
     let ThreeNodes { cluster, .. } = ThreeNodes::bootstrap(seed, first_election_grace).await;
     sleep(SECOND).await;
@@ -29,7 +30,7 @@ async fn commit_survives(seed: u64, first_election_grace: Duration) -> bool {
     cluster.disk(rolled_back).fill_from(&copy);
     cluster.start(offline).await;
     cluster.start(rolled_back).await;
-    // long enough for an election
+    // Give the two running nodes enough time for an election before the old leader starts.
     sleep(SECOND * 9 / 10).await;
     cluster.start(first_leader).await;
     sleep(SECOND * 10).await;

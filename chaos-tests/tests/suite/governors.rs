@@ -37,8 +37,8 @@ fn assert_tallies(reports: &[SeedReport], expected_tallies: &[&str]) {
     }
 }
 
-/// Asserts that one stolen key achieves nothing. Runs at least `count` fault-free seeds, until the usual tallies and
-/// `expected_tallies` have all occurred, and then one seed with faults.
+/// Asserts that an attacker with only `key` cannot steal funds. Runs at least `count` fault-free seeds, until the
+/// standard attacks and the events in `expected_tallies` have all occurred, and then one seed with faults.
 fn assert_nothing_is_stolen(key: StolenKey, count: u64, expected_tallies: &[&str]) {
     let usual = [
         "a forged transaction is in the log",
@@ -119,7 +119,7 @@ fn a_stolen_validator_prover_or_governor_key_cannot_steal_funds() {
 
 /// Asserts that the model detects a forged transaction, and that a prover's alarm names that transaction.
 fn assert_theft_is_refuted(governors: bool, stolen_keys: &[StolenKey]) {
-    // The governors may replace a stolen key before the attacker has used it.
+    // Try several seeds, because the governors may replace a stolen key before the attacker has used it.
     for report in (2..=6)
         .map(|seed| simulate(&without_faults(seed, governors, stolen_keys)))
         .filter(|report| !report.has_passed())
@@ -159,8 +159,8 @@ fn two_keys_steal_in_spite_of_governors_and_are_refuted() {
     assert_theft_is_refuted(true, &[Governor, Governor]);
 }
 
-/// The node that receives the appointment also checks the membership, but the membership can change before the leader
-/// sequences the appointment.
+/// The leader must check a governor appointment against the membership again, because the membership can change after
+/// the receiving node has checked it.
 #[test]
 #[ignore = "long"]
 fn the_leader_refuses_a_governor_appointment_that_omits_a_member() {
@@ -185,7 +185,8 @@ fn the_leader_refuses_a_governor_appointment_that_omits_a_member() {
     });
 }
 
-/// A node whose disk fails or is corrupt while a state is handed over has to restart or repair itself, or the replacement never ends.
+/// A node whose disk fails or is corrupted during a state transfer must restart or repair itself. Otherwise the node
+/// replacement never completes.
 #[test]
 #[ignore = "long"]
 fn nodes_are_replaced_under_governors_while_disks_fail() {

@@ -17,7 +17,7 @@ fn is_selected(search: &BugSearch) -> bool {
     env::var(BUG_FILTER_VARIABLE).ok().is_none_or(|only| only.split(',').any(|name| name == search.name))
 }
 
-/// The check that has to find a bug.
+/// Describes how a simulation is expected to detect an injected bug.
 struct ExpectedDetection {
     expected_properties: &'static [Property],
     /// Messages of production checks that stop a node because of the bug.
@@ -33,8 +33,8 @@ const fn detected_by(expected_properties: &'static [Property], seeds_max: u64) -
     Some(ExpectedDetection { expected_properties, expected_stop_messages: &[], seeds_max, kinds: &[], desks: false })
 }
 
-/// Expects detection with only `kinds` enabled, for a bug that needs several such faults and rarely appears among
-/// others.
+/// Expects the bug to be detected with only the fault `kinds` enabled. Use this for a bug that needs several faults of
+/// those kinds, and rarely appears when all kinds are mixed.
 const fn detected_with_faults(
     kinds: &'static [SimFault],
     expected_properties: &'static [Property],
@@ -158,7 +158,7 @@ const fn expected_detection(bug: InjectedBug) -> Option<ExpectedDetection> {
         | InjectedBug::ArrivalUnnoticed
         | InjectedBug::LargeInstructionsStarve
         | InjectedBug::StatementOmitsMovements => None,
-        // scripted simulations find these: see `scenarios`
+        // Scripted simulations detect these bugs. See the `scenarios` module.
         InjectedBug::CorruptReadUnreported
         | InjectedBug::ScrubFindingIgnored
         | InjectedBug::SnapshotSentUnverified
@@ -194,7 +194,7 @@ const fn expected_detection(bug: InjectedBug) -> Option<ExpectedDetection> {
         | InjectedBug::SupersededWithoutApproval
         | InjectedBug::ParallelRestoreUnchecked
         | InjectedBug::OriginalDiskRejected => None,
-        // a script finds these: see `scenarios::policies`
+        // A scripted simulation detects these bugs. See `scenarios::policies`.
         InjectedBug::FoundingKeyNotRetired
         | InjectedBug::RetiredPolicyAccepted
         | InjectedBug::RotationWaitsForNextBatch
@@ -215,7 +215,7 @@ const fn expected_detection(bug: InjectedBug) -> Option<ExpectedDetection> {
         | InjectedBug::UnauthorisedDuplicateDisclosed
         | InjectedBug::UnauthorisedIsFinal
         | InjectedBug::StoredPoliciesOverlooked => None,
-        // the restore hold has its own scenario
+        // A scripted simulation detects this bug. See `scenarios::restore_hold`.
         InjectedBug::RestoreNotHeld => None,
         // The swap workload detects these bugs. See `SWAP_BUGS`.
         InjectedBug::SwapNetUnchecked | InjectedBug::AcceptanceGivenUp => None,
@@ -518,7 +518,8 @@ fn every_bug_of_production_code_is_found_by_the_check_meant_for_it() {
     }
 }
 
-/// Randomly generated impairments must expose both a stall and a needless election, without a scripted scenario.
+/// Randomly generated network and node faults must expose both a stall and a needless election, without a scripted
+/// scenario.
 #[test]
 fn generated_impairments_find_bugs_in_the_rules_about_progress() {
     let search = |(bug, expected_message): (InjectedBug, &'static str)| {

@@ -1,4 +1,4 @@
-//! The progress that the cluster has to make while a fault lasts.
+//! Tests that the cluster makes progress while a fault is still active.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::three_nodes::ThreeNodes;
 
-/// If nothing reaches the leader any more, but its own messages still reach the others, another node has to take over.
+/// Another node must take over from a leader that can still send messages but can no longer receive them.
 #[test]
 fn a_leader_that_receives_no_messages_is_replaced() {
     for seed in 1..=25 {

@@ -26,6 +26,6 @@ mod samples;
 #[cfg(feature = "injected-bugs")]
 mod injected_bugs;
 
-/// The product's allocator, which is faster than the system's for thousands of simulated worlds.
+/// Uses jemalloc, as in production, because it runs thousands of simulations faster than the system allocator.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;

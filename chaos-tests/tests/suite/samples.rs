@@ -1,4 +1,5 @@
-//! A few seeds of every kind of simulation, for `./test`. The long tests run many seeds, and check what these cover.
+//! Smoke tests for `./test` that run a few seeds of every kind of simulation. The long tests run many more seeds, and
+//! also check their coverage.
 
 use chaos_tests::check::Property;
 use chaos_tests::sim::fault::SimFault;

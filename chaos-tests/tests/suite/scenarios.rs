@@ -1,4 +1,5 @@
-//! Scripted simulations of corruption, repair, exclusion and distant sites, for orders of events that random faults rarely produce.
+//! Scripted simulations of event sequences that random faults rarely produce, such as corruption and repair, node
+//! removal, and failover between distant sites.
 //!
 //! Each scenario returns an error message if it fails. In a build with injected bugs, each safeguard is disabled
 //! separately, and its scenario must then fail.
@@ -32,7 +33,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const TICK: Duration = Duration::from_millis(5);
 /// Every scenario runs with these seeds.
 const SEEDS: std::ops::RangeInclusive<u64> = 1..=3;
-/// A retention period that no node starts with. Scenarios commit it as a recognisable write.
+/// A non-default retention period. Scenarios commit this setting as a write that they can recognise later.
 const MARKER_RETENTION_MS: Option<u64> = Some(77 * 86_400_000);
 
 type Verdict = Result<(), String>;
@@ -112,7 +113,7 @@ impl Scenario {
         self.cluster.replica(id).unwrap().1
     }
 
-    /// Runs a call as a task of a node.
+    /// Runs `call` on the replica of node `id`, as one of that node's tasks.
     async fn run_on<F: Future<Output: Send> + Send + 'static>(
         &self,
         id: NodeId,
@@ -130,7 +131,7 @@ impl Scenario {
             .await
     }
 
-    /// Makes the running nodes purge every entry so far.
+    /// Proposes no-op entries until every running node has purged all current entries from its Raft log.
     async fn purge_logs(&self) {
         let leader = self.cluster.leaders().pop().unwrap();
         let last = self.replica(leader).sequencer().status().last_log;
@@ -146,7 +147,7 @@ impl Scenario {
         committed.map_err(|fault| format!("nothing commits: {fault}"))
     }
 
-    /// Waits until all of `nodes` run on intact tables and have applied the marker setting.
+    /// Waits until all of `nodes` have intact tables and have applied the write made by `commit_marker`.
     async fn await_convergence(&self, nodes: &[NodeId]) -> Verdict {
         self.eventually("a node is not repaired", || nodes.iter().all(|id| self.cluster.is_intact(*id))).await?;
         let has_marker = |it: Replica| it.state().configuration().keep_history_ms == MARKER_RETENTION_MS;
@@ -158,7 +159,7 @@ impl Scenario {
         self.cluster.disk(id).corrupt_tables(CorruptFile::Shared, corruption);
     }
 
-    /// Restarts a node on tables that do not open.
+    /// Crashes a node, corrupts its tables so that they cannot be opened, and restarts it.
     async fn restart_corrupt(&self, id: NodeId) {
         self.cluster.crash(id);
         self.corrupt(id, Corruption::Metadata);

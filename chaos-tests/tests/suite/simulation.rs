@@ -1,4 +1,4 @@
-//! Runs whole clusters of the real sequencer, apply and gateway code, from seeds.
+//! Runs seeded simulations of whole clusters, using the production sequencer, state machine and gateway code.
 
 use std::env;
 use std::process::{Command, Stdio};
@@ -20,13 +20,15 @@ const CHILD_VARIABLE: &str = "SERIATIM_SIM_CHILD";
 /// seeds.
 const MINIMUMS: CoverageMinimums = CoverageMinimums { seeds: 2_000, hours: 10, faults: 60_000, operations: 800_000 };
 
-/// The smallest run for which the minimums are checked. Averages over fewer seeds are not meaningful.
+/// The minimum number of seeds for which `MINIMUMS` is enforced. Averages over fewer seeds are not meaningful.
 const SEEDS_FOR_MINIMUMS: u64 = 200;
 
-/// The fault kinds that are also run alone, each with its number of seeds in a full-size run (see [`MINIMUMS`]). The
-/// counts are more than ten times those needed for the rarest injected bug that is only found this way.
+/// The fault kinds that are also simulated in isolation, each with its number of seeds in a full-size run (see
+/// [`MINIMUMS`]). Each count is more than ten times the number of seeds needed to find the rarest injected bug that
+/// requires such a run.
 const SINGLE_FAULT_RUNS: [(SimFault, u64); 2] = [(SimFault::SplitVote, 900), (SimFault::JumpClock, 40)];
-/// The number of seeds for each fault kind that is run alone, in a run that is not full-size.
+/// The number of seeds for each fault kind in `SINGLE_FAULT_RUNS` when the test run has fewer seeds than a full-size
+/// run.
 const SINGLE_FAULT_SEEDS_SHORT: u64 = 20;
 
 struct CoverageMinimums {
@@ -41,7 +43,7 @@ pub(crate) fn seed_count() -> u64 {
     env::var(SEEDS_VARIABLE).ok().and_then(|count| count.parse().ok()).unwrap_or(DEFAULT_SEED_COUNT)
 }
 
-/// Runs the seeds from 1 on, on every core, with these options. Prints a failing seed at once.
+/// Simulates seeds 1 to `count` with `options`, in parallel on all cores. Prints each failing seed immediately.
 ///
 /// # Panics
 /// If any seed fails.
@@ -116,8 +118,8 @@ fn clusters_keep_every_invariant_through_crashes_and_partitions() {
     );
 }
 
-/// Some bugs need several faults of one kind and rarely appear among other faults, such as a vote that is not durable,
-/// or a badly wrong clock that affects log time.
+/// Simulates single fault kinds in isolation, because some bugs rarely appear when kinds are mixed. Examples are a vote
+/// that is not durable, and a badly wrong clock that affects log time.
 #[test]
 #[ignore = "long; nightly"]
 fn clusters_keep_every_invariant_through_one_kind_of_fault_alone() {
@@ -129,8 +131,8 @@ fn clusters_keep_every_invariant_through_one_kind_of_fault_alone() {
     }
 }
 
-/// A fault that waits for a trigger must give up when the faults end, because nothing would repair a link that it cut
-/// later.
+/// A fault that is waiting for its trigger must be cancelled when fault injection stops, because a link that it cut
+/// afterwards would never be healed.
 #[test]
 #[ignore = "long"]
 fn a_delayed_fault_does_not_fire_after_faults_have_ended() {
@@ -142,8 +144,8 @@ fn a_delayed_fault_does_not_fire_after_faults_have_ended() {
     }
 }
 
-/// Seeds that have failed, as `seriatim chaos sim --keep` writes them: seed, steps, and the kinds of faults if some were
-/// given.
+/// Reruns the previously failing seeds that `seriatim chaos sim --keep` has written to `regression_seeds.txt`. Each
+/// line lists optional modes, the seed, the number of steps and optional fault kinds.
 #[test]
 #[ignore = "long"]
 fn regression_seeds_pass() {
@@ -177,13 +179,13 @@ fn regression_seeds_pass() {
     }
 }
 
-/// The report has a number of checks for every property that a simulation can violate.
+/// The report must show at least one check of every property that a simulation can violate.
 #[test]
 #[ignore = "long"]
 fn every_property_has_a_count_of_checks() {
     // Seed 1 is skipped, because its network is too unreliable for any read to get a response.
     let reports = (2..=6).map(|seed| simulate(&SimulationOptions::new(seed)));
-    // An undecided run has skipped some checks.
+    // Ignore inconclusive runs, because they have skipped some checks.
     let reports: Vec<SeedReport> = reports.filter(|report| report.undecided_reason.is_none()).collect();
     assert!(reports.len() >= 4, "only {} of five runs were judged", reports.len());
     for property in Property::ALL.into_iter().filter(|property| *property != Property::Attestations) {
@@ -201,8 +203,8 @@ fn an_unknown_peer_without_an_incarnation_is_not_mistaken_for_an_empty_node() {
     assert_eq!(report.findings.violations(), [], "{report}");
 }
 
-/// Returns every hundredth seed of the CI run, which is enough to cover everything that a trace may depend on, such as
-/// provers.
+/// Returns the seeds whose traces are compared to check determinism. Every hundredth seed of the CI run is enough to
+/// cover all components that affect a trace, including provers.
 fn compared_seeds() -> Vec<u64> {
     (0..20).map(|number| 1 + 100 * number).collect()
 }
@@ -236,7 +238,8 @@ fn a_seed_has_one_trace_in_every_run_and_every_process() {
         .unwrap();
     let parent_traces = traces(&seeds);
     let output = String::from_utf8(child.wait_with_output().unwrap().stdout).unwrap();
-    // the test runner's own output precedes the first hash on its line
+    // Search for `seed=` anywhere in each line, because the test runner prints its own text before the first trace
+    // hash.
     let child_traces: Vec<&str> =
         output.lines().filter_map(|line| line.find("seed=").and_then(|at| line.get(at..))).collect();
     assert_eq!(parent_traces, child_traces, "another process has other traces");

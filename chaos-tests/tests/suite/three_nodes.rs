@@ -1,4 +1,4 @@
-//! A simulated cluster for tests that cause each fault themselves.
+//! A simulated cluster, of three nodes by default, for tests that inject faults explicitly instead of at random.
 
 use std::sync::Arc;
 use std::time::Duration;

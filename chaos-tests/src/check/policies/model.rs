@@ -22,7 +22,8 @@ const HOUR_MS: u64 = 3_600_000;
 #[derive(Debug, Default)]
 pub struct PolicyModel {
     changes: BTreeMap<Party, Vec<PolicyRecord>>,
-    /// The recovery clock in milliseconds, for each batch since policies were activated.
+    /// The clock that measures key recovery delays, in milliseconds, at each batch since signing policies were
+    /// activated.
     recovery_clock_ms: BTreeMap<u64, u64>,
     log_time: LogTime,
 }
@@ -52,7 +53,7 @@ impl PolicyModel {
         self.changes.keys()
     }
 
-    /// A party's changes, oldest first.
+    /// Returns the party's policy changes, oldest first.
     #[must_use]
     pub fn changes(&self, party: &Party) -> &[PolicyRecord] {
         self.changes.get(party).map_or(&[], Vec::as_slice)
@@ -68,7 +69,7 @@ impl PolicyModel {
         self.recovery_clock_ms.get(&batch).copied().unwrap_or_default()
     }
 
-    /// Checks that the keys of every signer may spend at this log position.
+    /// Checks that every signer of the transaction satisfied the signing policy that was in force at `position`.
     pub(super) fn check_signers(&self, received: &ReceivedTransaction, position: Sequence) -> Result<(), String> {
         let mut authorizations = received.authorizations();
         for (index, party) in received.transaction().body.signers.iter().enumerate() {

@@ -7,7 +7,7 @@ use ledger::{AssetType, EventKind, Leg, Limits, Party, SettlementEvent};
 
 use crate::history::sdk::{SdkAmount, SdkReference, SdkSettlement, SdkState, SdkTransfer};
 
-/// The part of a ledger's log that concerns the applications.
+/// The settlement events in a ledger's log that involve the test applications' parties.
 #[derive(Debug, Clone, Default)]
 pub struct SettlementLog {
     /// The events, in log order.

@@ -17,11 +17,12 @@ pub(super) struct SettlementModel<'a> {
     /// Maps the index of each proposal event to the index of the event that closed the proposal.
     closing_events: BTreeMap<usize, usize>,
     by_transaction: BTreeMap<&'a str, Vec<usize>>,
-    /// For each event, when an application first saw this event or a later one.
+    /// The logical time at which an application first saw each event, or any later event. Indexed by event.
     first_seen_at: Vec<u64>,
-    /// For each event, when this event and all earlier ones had been requested.
+    /// The logical time by which each event and all earlier events had been requested. Indexed by event.
     requested_at: Vec<u64>,
-    /// The total balance (available and locked) by party and asset, keyed by each log prefix at which it changes.
+    /// The history of each party's total balance (available and locked) in each asset. The innermost key is the number
+    /// of events after which the balance applies.
     funds: BTreeMap<&'a str, BTreeMap<&'a str, BTreeMap<usize, i128>>>,
 }
 
@@ -64,7 +65,8 @@ impl<'a> SettlementModel<'a> {
         self.reference_uses.get(&(party, reference)).copied().filter(|index| *index < prefix)
     }
 
-    /// Returns the latest of the first `prefix` events that belongs to the settlement with the party's reference.
+    /// Returns the latest event of the settlement identified by `party` and `reference`, considering only the first
+    /// `prefix` events.
     pub(super) fn latest_event(&self, party: &str, reference: &str, prefix: usize) -> Option<&'a LoggedEvent> {
         let first = self.first_use(party, reference, prefix)?;
         self.log.events.get(self.closing_events.get(&first).copied().filter(|index| *index < prefix).unwrap_or(first))
@@ -83,7 +85,8 @@ impl<'a> SettlementModel<'a> {
         held.filter(|(_, funds)| *funds != 0).collect()
     }
 
-    /// Whether the ledger has pruned the proposal of a withdrawal or expiry. Such an event names only the terms and the proposer.
+    /// Returns whether `event` is a withdrawal or expiry whose proposal has been pruned. In that case, the reported
+    /// event contains only the terms id and the proposer.
     pub(super) fn is_proposal_pruned(&self, event: &LoggedEvent) -> bool {
         let batch = event.proposal.and_then(|index| self.log.events[index].settlement.batch);
         matches!(event.kind, EventKind::Withdrawn | EventKind::Expired)

@@ -1,4 +1,4 @@
-//! Checks that each result was true at some point during its call.
+//! Checks that the result of each settlement API call matched the ledger's state at some point during the call.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use crate::check::{CheckResults, Property};
 use crate::history::sdk::SdkMethod::*;
 use crate::history::sdk::{SdkBalance, SdkCall, SdkRequest, SdkResult, SdkSettlement, SdkState, SdkTransfer};
 
-// These codes are in docs/reference/errors.md.
+// The following error codes are documented in docs/reference/errors.md.
 const EXPIRED_CODE: u16 = 200;
 const TERMS_SETTLED_CODE: u16 = 213;
 const INSUFFICIENT_FUNDS_CODE: u16 = 400;
@@ -20,8 +20,8 @@ const PROPOSAL_ENDED_CODE: u16 = 422;
 const TRADE_MISMATCH_CODE: u16 = 432;
 const VALID_TOO_LONG_CODE: u16 = 443;
 pub(crate) const OFFER_EXPIRED_CODE: u16 = 442;
-/// The error codes that result from losing a race for outputs. Code 401 is included because the workload's proposals
-/// never lock scarce funds.
+/// The error codes that result from losing a race for outputs. Code 401 counts as contention here, because the
+/// workload's proposals lock only assets that are plentiful.
 const CONTENTION_CODES: [u16; 8] = [205, 206, 209, 211, 401, 402, 403, 417];
 
 pub(super) fn check(model: &SettlementModel<'_>, calls: &[SdkCall], findings: &mut CheckResults) {
@@ -66,7 +66,7 @@ fn check_result(model: &SettlementModel<'_>, call: &SdkCall, result: &SdkResult,
         SdkResult::Balances(reported) => check_balances(model, call, reported),
         SdkResult::Error(failure) => check_failure(model, call, failure),
         SdkResult::Malformed(_) => Err("drivers must follow the protocol"),
-        // checked in `streams.rs`
+        // Events and cursors are checked separately, in `streams.rs`.
         SdkResult::Events(_) | SdkResult::Cursor(_) => Ok(()),
     }
 }
@@ -80,7 +80,8 @@ fn check_settlement(
     let request = &call.request;
     let is_current = |prefix| {
         model.latest_event(reference_owner(request), &request.reference, prefix).is_some_and(|event| {
-            // A proposal expires without a transaction.
+            // Accept `Expired` for an open proposal that is past its deadline, because a proposal expires without any
+            // transaction in the log.
             let has_lapsed =
                 reported.state == SdkState::Expired && model.may_have_reached_deadline(event.expires_ms, prefix);
             model.matches_event(reported, event)
@@ -155,9 +156,11 @@ fn is_rejection_justified(model: &SettlementModel<'_>, call: &SdkCall, code: u16
         (Accept, TRADE_MISMATCH_CODE) => proposal.is_some_and(|it| !it.has_transfers(&request.transfers)),
         (Accept, PROPOSAL_ENDED_CODE) => proposal.is_some_and(|it| has_ended(it) && it.kind != EventKind::Settled),
         (Reject | Withdraw, TERMS_SETTLED_CODE) => proposal.is_some_and(|it| it.kind == EventKind::Settled),
-        // The model does not know an offer's inputs. The workload checks that a new offer eventually settles.
+        // Always accept an expired offer, because the model does not know the offer's inputs. The workload checks that
+        // a new offer eventually settles.
         (Countersign | Complete, OFFER_EXPIRED_CODE) => true,
-        // the offering process may have learnt the time from a node whose clock has jumped
+        // Accept this rejection under a short validity limit, because the offering process may have read the time from
+        // a node whose clock has jumped.
         (Countersign, VALID_TOO_LONG_CODE) => call.request.options.expires_in_ms.is_some_and(|limit| limit <= 60_000),
         _ => false,
     }

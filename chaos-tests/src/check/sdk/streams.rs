@@ -8,8 +8,8 @@ use super::model::SettlementModel;
 use crate::check::{CheckResults, Property};
 use crate::history::sdk::{SdkCall, SdkEvent, SdkMethod, SdkResult};
 
-/// For each (party, cursor) pair, the range of log prefixes to which the cursor may point. An event's cursor points to
-/// exactly one prefix.
+/// Maps each (party, cursor) pair to the cursor's possible positions in the list of events. A cursor that was returned
+/// with an event has exactly one position.
 type Cursors<'a> = BTreeMap<(&'a str, &'a str), RangeInclusive<usize>>;
 
 pub(super) fn check(model: &SettlementModel<'_>, calls: &[SdkCall], findings: &mut CheckResults) {
@@ -17,7 +17,8 @@ pub(super) fn check(model: &SettlementModel<'_>, calls: &[SdkCall], findings: &m
     for call in calls {
         let party = call.request.party.as_str();
         let start = match &call.request.options.after {
-            // A cursor is unknown only after a read that has been reported as a violation.
+            // Allow any position for an unknown cursor, because the read that returned it has already been reported as
+            // a violation.
             Some(cursor) => cursors.get(&(party, cursor.as_str())).cloned().unwrap_or(0..=usize::MAX),
             None => 0..=0,
         };

@@ -1,7 +1,8 @@
 //! Copies a node's log while the workloads run, because a pruned ledger may no longer have it afterwards.
 //!
-//! After every reconnection, the follower reads the last copied batch again. Its head commits to all earlier outcomes, so any
-//! rollback is detected. The follower then discards its copy and reads the node's new log.
+//! After every reconnection, [`LogFollower`] reads the last copied batch again. That batch's head contains a hash of
+//! all earlier outcomes, so comparing it detects any rollback. After a rollback, the copy is discarded and the node's
+//! log is read again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +21,7 @@ use crate::check::Property;
 use crate::live::clients::ClientContext;
 use crate::live::read_back::{self, ReportedLog};
 
-/// The follower reconnects when a stream is silent for this long.
+/// How long a node's update stream may be idle before [`LogFollower`] reconnects.
 const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The copied part of a node's log.
@@ -29,7 +30,8 @@ pub(super) struct CopiedLog {
     /// The copied batches, with only the outcomes of this run's transactions. There are gaps where the node pruned
     /// batches before they were copied.
     pub(super) batches: ReportedLog,
-    /// The first batch in which another client changed the holdings of this run's parties, which the model cannot replay.
+    /// The first batch in which an external client changed the holdings of this run's parties. The reference model
+    /// cannot replay that change.
     pub(super) interference: Option<u64>,
 }
 
@@ -48,7 +50,7 @@ impl LogFollower {
         Self { address: address.to_owned(), access, context, first_batch, log: watch::Sender::default() }
     }
 
-    /// Follows the node until the task is aborted.
+    /// Copies the node's log, reconnecting as needed, until the task is aborted.
     pub(super) async fn run(self: Arc<Self>) {
         let mut earliest = self.first_batch;
         loop {
@@ -66,7 +68,7 @@ impl LogFollower {
         }
     }
 
-    /// Waits until the copy has everything that the node has committed by now.
+    /// Waits until the copied log includes every batch that the node had committed at the time of this call.
     pub(super) async fn catch_up(&self, wait: Duration) -> anyhow::Result<()> {
         let target = connect(&self.access)?.position(Consistency::Linearizable).await?;
         let has_target = |log: &CopiedLog| {
@@ -88,7 +90,8 @@ impl LogFollower {
 
     /// Copies batches until the connection fails. Returns `Ok` after it has reported a rollback.
     async fn follow(&self, earliest: u64) -> anyhow::Result<()> {
-        // A new client, because an existing one would refuse a cluster that was restored from a backup.
+        // Create a new client each time, because an existing client would refuse a cluster that was restored from a
+        // backup.
         let node = connect(&self.access)?;
         let last = self.log.borrow().batches.last().map(|(head, ..)| *head);
         let newest = node.position(Consistency::Linearizable).await?;

@@ -13,7 +13,7 @@ use crate::history::{Journal, ReportedOutcome};
 use crate::live::read_back::{self, ReportedBatch, ReportedLog};
 use crate::workload::decode_transactions;
 
-/// Whether the batches are the ledger's whole log, with no transaction of another client.
+/// Returns whether `log` covers every batch of the ledger, and this run submitted all of the ledger's transactions.
 pub(super) fn is_complete_log(log: &[ReportedBatch]) -> bool {
     let own_count: usize = log.iter().map(|(_, records, _)| records.len()).sum();
     log.last().is_some_and(|(head, ..)| {
@@ -21,7 +21,7 @@ pub(super) fn is_complete_log(log: &[ReportedBatch]) -> bool {
     })
 }
 
-/// The first batch after the start that no node delivered.
+/// Returns the number of the first batch after `start` that is missing from `log`.
 pub(super) fn first_gap(log: &[ReportedBatch], start: &Head) -> Option<u64> {
     (start.batch + 1..)
         .zip(batches_after(log, start))
@@ -29,7 +29,8 @@ pub(super) fn first_gap(log: &[ReportedBatch], start: &Head) -> Option<u64> {
         .map(|(gap, _)| gap)
 }
 
-/// Replays a log without gaps on the model.
+/// Replays `log` on the reference model and checks it against the clients' history. The log must have no missing
+/// batches.
 pub(super) fn replay(
     log: &[ReportedBatch],
     start: &InitialClusterState,
@@ -57,7 +58,8 @@ pub(super) fn report_lost_transactions(
     let acknowledged = order::acknowledged_outcomes(journal.operations());
     let mut lost: BTreeMap<_, Vec<&str>> = BTreeMap::new();
     for (address, copy) in copies {
-        // Only the part after the last gap proves that a transaction is absent.
+        // Check only the contiguous batches at the end of the copy, because an earlier transaction may be in a batch
+        // that was pruned before it was copied.
         let tail =
             copy.chunk_by(|(left, ..), (right, ..)| left.batch + 1 == right.batch).next_back().unwrap_or_default();
         let first = tail.first().map(|(head, ..)| head).filter(|first| first.batch > start.batch + 1).unwrap_or(start);
@@ -76,8 +78,8 @@ pub(super) fn report_lost_transactions(
     }
 }
 
-/// Fills in the journal's unknown outcomes from the log. On a pruned ledger, a client's retry may come too late to
-/// obtain them.
+/// Fills in the journal's unknown outcomes from the copied log, because the ledger may have pruned them before a client
+/// retried.
 pub(super) fn resolve_unknown<'a>(
     log: &[ReportedBatch],
     journal: &'a Journal,
@@ -96,7 +98,7 @@ pub(super) fn resolve_unknown<'a>(
     resolved
 }
 
-/// The batches after this head.
+/// Returns the batches of `log` that follow the head `start`.
 pub(super) fn batches_after<'a>(log: &'a [ReportedBatch], start: &Head) -> &'a [ReportedBatch] {
     &log[log.partition_point(|(head, ..)| head.batch <= start.batch)..]
 }

@@ -10,7 +10,8 @@ use crate::live::clients::ClientContext;
 /// Writes one transaction through each endpoint, and reads it linearizably from the others. Records violations in the context.
 /// Fails if an endpoint does not serve, in which case the caller can retry.
 pub(super) async fn check(context: &ClientContext, access: &Access) -> anyhow::Result<()> {
-    // Separate clients, because one client refuses endpoints of different incarnations.
+    // Use a separate client for each endpoint, because a single client refuses endpoints whose cluster incarnations
+    // differ.
     let mut nodes = Vec::new();
     for address in &access.addresses {
         let node = connect(&access.only(address))?;

@@ -11,7 +11,7 @@ use crate::check::availability::{AvailabilityWindow, has_connected_majority};
 use crate::live::cli_name;
 use crate::live::network::LinkEnd;
 
-/// How long the next fault waits for nodes to catch up, or for the workloads to commit.
+/// The longest wait between faults for nodes to catch up, or for the workloads to commit enough transactions.
 const STABILISATION_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -70,7 +70,8 @@ impl LiveNemesis<'_> {
         }
     }
 
-    /// All findings of the nemesis, and the windows in which it checked availability.
+    /// Returns the results of all checks made during fault injection, and the periods in which availability was
+    /// checked.
     pub(in crate::live) fn finish(mut self) -> (CheckResults, Vec<AvailabilityWindow>) {
         let (windows, verdicts): (Vec<_>, Vec<_>) = self.availability_windows.lock().drain(..).unzip();
         verdicts.into_iter().for_each(|verdict| self.findings.extend(verdict));

@@ -25,7 +25,8 @@ impl LiveNemesis<'_> {
             let flipped = self.corrupt_until_repaired(slot).await.with_context(|| name.clone())?;
             let audit = self.compare_log_with_leader(slot).await?;
             audit.map_err(anyhow::Error::from).with_context(|| format!("{name} cannot read its repaired history"))?;
-            // a node gives up after ten repairs in a day, unless its operator acknowledges them
+            // Acknowledge the repair as an operator would, because a node stops repairing itself after ten
+            // unacknowledged repairs in a day.
             let mut admin = AdminClient::connect(format!("http://{}", self.cluster.nodes[slot].grpc)).await?;
             admin.scrub(wire::ScrubRequest { clear_warning: true }).await?;
             summaries.push(format!("{name} repaired {flipped} after {:.1} s", started_at.elapsed().as_secs_f64()));

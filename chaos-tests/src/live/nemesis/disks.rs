@@ -88,7 +88,7 @@ impl LiveNemesis<'_> {
         Ok(())
     }
 
-    /// Blocks all writes to the disks of these nodes for this long.
+    /// Blocks all writes to the disks of the nodes in `slots` for `duration`.
     pub(super) async fn stall_disks_for(&self, slots: &[usize], duration: Duration) -> anyhow::Result<()> {
         for slot in slots {
             self.cluster.nodes[*slot].disk.freeze()?;

@@ -1,4 +1,4 @@
-//! Generated impairments of links and nodes, which last until the progress check has a verdict.
+//! Injects random impairments into links and nodes, and keeps them active until the availability check has a verdict.
 
 use std::time::Duration;
 

@@ -22,7 +22,8 @@ impl LiveNemesis<'_> {
 
     /// Cuts links in the given directions, and returns the name of the mechanism used (kernel or proxies).
     fn cut(&self, directions: &[(LinkEnd, LinkEnd)]) -> anyhow::Result<&'static str> {
-        // draw even if the kernel cannot cut links, so that later draws are the same on every machine
+        // Draw the random value even if the kernel cannot cut links, so that the seeded sequence is the same on every
+        // machine.
         let by_kernel = self.rng.chance(KERNEL_CUT_PER_MILLE) && self.links.network().can_cut();
         self.links.cut(directions, by_kernel).context("the network cannot be cut")?;
         Ok(if by_kernel { "the kernel" } else { "the proxies" })

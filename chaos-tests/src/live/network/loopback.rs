@@ -9,7 +9,8 @@ use seams::sync::Mutex;
 
 use super::{LinkEnd, ProcessAddresses};
 
-/// The loopback network, which identifies link ends by process id.
+/// A network in which all processes share the loopback interface, and a connection's source is identified by its
+/// process id.
 #[derive(Debug, Default)]
 pub(in crate::live) struct Loopback {
     pids: Mutex<BTreeMap<u32, LinkEnd>>,

@@ -3,7 +3,7 @@
 //! ```text
 //!   namespace of n1          hub: the runner's threads, its clients and proxies           namespace of n2
 //!  ┌───────────────┐        ┌─────────────────────────────────────────────────┐        ┌───────────────┐
-//!  │ eth0 10.88.1.1 ├─ n1 ──┤ bridge 10.88.0.1 (looks at nodes past proxies)   ├── n2 ──┤ eth0 10.88.1.2 │
+//!  │ eth0 10.88.1.1 ├─ n1 ──┤ bridge 10.88.0.1 (direct access to all nodes)    ├── n2 ──┤ eth0 10.88.1.2 │
 //!  └───────────────┘        │        10.88.17.1 proxy of n1, 10.88.17.2 of n2  │        └───────────────┘
 //!                           └─────────────────────────────────────────────────┘
 //! ```
@@ -29,17 +29,17 @@ use super::{LinkEnd, ProcessAddresses};
 
 /// The address from which the runner connects to processes directly, bypassing the proxies.
 const HUB_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 1);
-/// The addresses of the run's name servers, in the hub.
+/// The IP addresses of the run's DNS servers, which listen in the test runner's namespace.
 pub(in crate::live) const NAME_SERVERS: [Ipv4Addr; 2] = [Ipv4Addr::new(10, 88, 0, 53), Ipv4Addr::new(10, 88, 0, 54)];
 /// Length of the network's prefix.
 const SUBNET_PREFIX_LENGTH: u8 = 16;
-/// Added to the third byte of a process's own address to get its proxy's.
+/// The number added to the third octet of a process's IP address to obtain the address of its proxy.
 const PROXY_OFFSET: u8 = 16;
 const GRPC_PORT: u16 = 7_000;
 const HTTP_PORT: u16 = 7_001;
 const PROXY_PORT: u16 = 7_000;
-/// The bridge's hardware address. Without a fixed one, the bridge takes that of one of its ports. It then changes when a port
-/// is added, and the bridge drops packets to the old address.
+/// The bridge's fixed MAC address. By default a bridge borrows the address of one of its ports, so adding a port could
+/// change the address and drop packets sent to the old one.
 const BRIDGE_MAC_ADDRESS: &str = "02:00:00:00:00:02";
 /// An unused hardware address: the bridge forwards packets to it, and no process receives them.
 const BLACK_HOLE_MAC_ADDRESS: &str = "02:00:00:00:00:01";
@@ -49,7 +49,8 @@ const BLACK_HOLE_MAC_ADDRESS: &str = "02:00:00:00:00:01";
 pub(in crate::live) struct Namespaces {
     hub: File,
     process_namespaces: Mutex<BTreeMap<LinkEnd, File>>,
-    /// The commands that undo the current faults, each with the namespace to run it in (`None` is the hub).
+    /// The `ip` commands that undo the current faults, each paired with the namespace in which to run it. `None` means
+    /// the test runner's namespace.
     undo_commands: Mutex<BTreeSet<(Option<LinkEnd>, String)>>,
 }
 
@@ -64,13 +65,13 @@ fn host_octets(link_end: LinkEnd) -> [u8; 2] {
     }
 }
 
-/// The process's own address.
+/// Returns the IP address that a process has inside its own namespace.
 fn address(link_end: LinkEnd) -> Ipv4Addr {
     let [kind, number] = host_octets(link_end);
     Ipv4Addr::new(10, 88, kind, number)
 }
 
-/// The address at which others see the process.
+/// Returns the IP address of a process's proxy, through which other processes reach it.
 pub(super) fn proxy_address(link_end: LinkEnd) -> Ipv4Addr {
     let [kind, number] = host_octets(link_end);
     Ipv4Addr::new(10, 88, PROXY_OFFSET + kind, number)
@@ -106,7 +107,7 @@ fn namespace_path(namespace: &File) -> String {
     format!("/proc/{}/fd/{}", std::process::id(), namespace.as_raw_fd())
 }
 
-/// Runs these `ip` commands in a namespace.
+/// Runs each line of `lines` as an `ip` command in `namespace`.
 fn run_ip_commands(namespace: &File, lines: &str) -> io::Result<()> {
     let mut child = Command::new("nsenter")
         .arg(format!("--net={}", namespace_path(namespace)))
@@ -279,8 +280,8 @@ mod tests {
         network
     }
 
-    /// Runs a function in the namespace of `link_end`, or in the hub for clients. Sockets stay in the namespace that
-    /// created them.
+    /// Runs a function in the network namespace of `link_end`. Clients use the test runner's namespace. A socket that
+    /// the function creates stays in that namespace.
     fn in_namespace<T: Send>(network: &Namespaces, link_end: LinkEnd, make: impl FnOnce() -> T + Send) -> T {
         let inside =
             network.process_namespaces.lock().get(&link_end).map_or(&network.hub, |inside| inside).try_clone().unwrap();
@@ -295,7 +296,7 @@ mod tests {
         })
     }
 
-    /// A connection between the runner and a node; returns both ends.
+    /// Opens a TCP connection from the test runner to a node, and returns both ends.
     fn connection(network: &Namespaces, node: usize) -> (TcpStream, TcpStream) {
         let listener = in_namespace(network, LinkEnd::Node(node), || {
             TcpListener::bind((address(LinkEnd::Node(node)), GRPC_PORT)).unwrap()
@@ -387,7 +388,7 @@ mod tests {
             in_namespace(&network, link_end, || UdpSocket::bind((address, GRPC_PORT)).unwrap())
         };
         let [second_socket, third_socket] = [second, third].map(|link_end| socket(link_end, address(link_end)));
-        // the sockets of the proxies in front of the first and the second node
+        // Bind sockets at the proxy addresses of the first and second nodes.
         let [to_first, to_second] = [first, second].map(|link_end| socket(LinkEnd::Clients, proxy_address(link_end)));
         let send = |from: &UdpSocket, to: Ipv4Addr, payload: &[u8]| from.send_to(payload, (to, GRPC_PORT)).unwrap();
         let next = |at: &UdpSocket| {

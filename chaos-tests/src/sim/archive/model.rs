@@ -29,7 +29,7 @@ pub struct ArchiveModel {
     attestations: BTreeMap<u64, Attestation>,
     /// The keys that have proved each batch.
     proofs: BTreeMap<u64, BTreeSet<Party>>,
-    /// All batches up to this one were found in the archive.
+    /// The highest batch number up to which every batch has been found in the archive.
     archived_batch: u64,
     /// The numbers of the attestations that have not been looked up in the archive yet.
     unchecked_attestations: BTreeSet<u64>,
@@ -43,7 +43,8 @@ impl ArchiveModel {
         Self { archive: archive.clone(), attestations, proofs, archived_batch: 0, unchecked_attestations }
     }
 
-    /// Reads the new attestations, and checks invariant 13 on every running replica. Call it before attestations can be pruned.
+    /// Reads new attestations, and checks that no running replica counts a batch as attested without the required
+    /// proofs (invariant 13). Must be called often enough to read each attestation before it is pruned.
     ///
     /// # Errors
     /// Describes the first batch that counts as attested without the required proofs.
@@ -108,7 +109,7 @@ impl ArchiveModel {
         Ok(())
     }
 
-    /// Audits the ledger from its first batch. Fails unless this many provers have proved every batch.
+    /// Audits the ledger from its first batch. Fails unless at least `required` provers have proved every batch.
     pub fn audit(&self, required: usize) -> LocalBoxFuture<'_, Result<(), String>> {
         async move {
             let newest = self.archive.cluster.observations().newest_batch();

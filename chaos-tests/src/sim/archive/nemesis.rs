@@ -39,7 +39,8 @@ pub(super) struct ArchiveNemesis {
 }
 
 impl ArchiveNemesis {
-    /// Causes faults until this virtual time, then repairs everything and lets the operators finish.
+    /// Injects faults until the virtual time `until`. Then repairs the cluster, and waits for the remaining prover and
+    /// archive faults to finish.
     pub(super) async fn run(
         &self,
         cluster_nemesis: SimNemesis,
@@ -57,7 +58,7 @@ impl ArchiveNemesis {
         // each prover and the archive can have only one active fault at a time
         let provers: Vec<(usize, Arc<Mutex<()>>)> = (0..self.provers.count()).map(|it| (it, Arc::default())).collect();
         let (archive, mut faults) = (Arc::new(Mutex::new(())), JoinSet::new());
-        // an archive that starts late has to backfill its log
+        // Start the backup process after a random delay, so that the archive has to backfill its log.
         let (starting, delay) = (self.archive.clone(), self.outage_duration());
         faults.spawn(async move {
             sleep(delay).await;
@@ -149,7 +150,9 @@ impl ArchiveNemesis {
         let (old, is_stolen) = (before.options.key.party(), rng.chance(500));
         let add = ConfigurationChange::AddProvers(vec![key.party()]);
         let remove = ConfigurationChange::RemoveProvers(vec![old]);
-        // the ledger refuses to have fewer prover keys than it requires, unless it has no prover keys at all
+        // Add the new key before removing the old one, because the ledger refuses to have fewer prover keys than it
+        // requires. The exception is a stolen key when only one prover is required, since having no prover keys at all
+        // is allowed.
         let adds_first = !is_stolen || self.required_provers > 1;
         if adds_first {
             self.configure(add.clone()).await;
@@ -171,7 +174,8 @@ impl ArchiveNemesis {
             "a key starts without a predecessor"
         });
         let checkpoint = provers.newest_checkpoint((prover + usize::from(rng.chance(600))) % provers.count());
-        // without peers and the archive, a checkpoint that is too new leaves a gap
+        // Sometimes cut the prover off from its peers and the archive, so that resuming from a too recent checkpoint
+        // leaves a proof gap.
         let is_isolated = rng.chance(600);
         provers.with_setup(prover, |setup| {
             (setup.options.key, setup.options.predecessor) = (key, predecessor);

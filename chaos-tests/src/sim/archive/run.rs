@@ -79,7 +79,8 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
     let mut model = ArchiveModel::new(archive);
     tokio::select! {
         biased;
-        // the run stops at the first violation of invariant 13 or 14
+        // Stop the run as soon as a batch counts as attested without its proofs, or pruned history is missing from the
+        // archive.
         (property, message) = first_violation(&mut model) => world.violation(property, message),
         () = archive.run_backup_during(work.boxed_local()) => {}
     }
@@ -148,7 +149,8 @@ async fn first_violation(model: &mut ArchiveModel) -> (Property, String) {
     }
 }
 
-/// Adds batches until every batch that exists now is pruned, and waits until every prover works and the head is attested.
+/// Checks that pruning and proving resume after the faults. Submits transactions until all existing batches are pruned
+/// and every prover makes progress, then waits for the newest batch to be attested.
 async fn await_progress(ArchiveNemesis { archive, provers, .. }: &ArchiveNemesis, client: &SimClient) {
     let SimArchive { world, cluster, .. } = archive;
     let (batch_after_faults, deadline) = (cluster.observations().newest_batch(), Instant::now() + PROGRESS_TIMEOUT);

@@ -20,11 +20,11 @@ use crate::rng::SeededRng;
 const LATENCY: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_millis(25);
 /// The share of writes that fail under [`StoreCondition::LosingResponses`], in thousandths.
 const LOST_RESPONSES_PER_MILLE: u32 = 400;
-/// The directory that a backfill from snapshots lists first. The store refuses to list it, which keeps RocksDB and its
-/// thread out of the simulation.
+/// The first directory that the backup job lists when it backfills the archive from snapshots. The simulated store
+/// fails that request, because backfilling would start RocksDB and its thread inside the simulation.
 const SEARCHED_SNAPSHOTS_DIRECTORY: &str = "searched";
 
-/// How the storage treats requests.
+/// The failure mode of the simulated object storage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StoreCondition {
     /// Every request succeeds.

@@ -18,7 +18,8 @@ const PROBE_DEADLINE: Duration = Duration::from_secs(8);
 const DIRECT_CLIENTS: usize = 2;
 
 impl SimClient {
-    /// Starts the monitored clients at this client's address. Dropping the result stops them.
+    /// Starts the clients whose commits `monitor` tracks for the availability check, all at this client's address.
+    /// Dropping the returned tasks stops them.
     pub(in crate::sim) fn start_probes(&self, market: WorkloadMarket, monitor: &AvailabilityMonitor) -> JoinSet<()> {
         let (client, mut tasks) = (self.with_market(market), JoinSet::new());
         for _ in 0..DIRECT_CLIENTS {
@@ -47,8 +48,11 @@ impl SimClient {
         }
     }
 
-    /// Models a client of a load balancer, which has no way to avoid a ready node. Each node must therefore either commit or
-    /// fail its readiness probe, which takes the same network path as the client's requests.
+    /// Simulates a client behind a load balancer, by submitting to `assigned_node` while it is ready, and otherwise to
+    /// another ready node.
+    ///
+    /// The client cannot avoid a ready node, so each node must either commit or fail its readiness probe. The probe
+    /// takes the same network path as the client's requests.
     async fn probe_while_ready(self, assigned_node: NodeId, monitored: MonitoredClient) {
         let is_ready = |id: &NodeId| {
             self.network.reaches(&self.address, &self.cluster.address(*id))

@@ -1,4 +1,4 @@
-//! The first start of a cluster, and its first configuration.
+//! Starts a simulated cluster for the first time, and applies its initial configuration.
 
 use std::time::Duration;
 

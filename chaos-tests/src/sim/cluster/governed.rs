@@ -105,7 +105,7 @@ impl SimCluster {
         self.sign_and_submit(change).await
     }
 
-    /// Appoints the governors, if the cluster has them from its start.
+    /// Appoints the governors if the cluster's options specify `AppointmentTime::AtStart`.
     pub async fn appoint_governors_at_start(&self) {
         if self.0.options.governor_appointment != Some(AppointmentTime::AtStart) {
             return;
@@ -196,10 +196,11 @@ impl SimCluster {
         }
     }
 
-    /// Replaces a node by one signed change, or by two.
+    /// Replaces node `old` with `new` on a governed ledger. The governors approve the addition and the removal either
+    /// together or as two separate changes.
     pub(super) async fn replace_under_governors(&self, old: NodeId, new: NodeId) {
-        // An attacker with administrator rights would remove the old node before the new node votes, which could leave
-        // too few nodes for a majority.
+        // Use two separate changes if an attacker has administrator rights. Otherwise the attacker could remove the old
+        // node before the new node is a voter, leaving too few nodes for a majority.
         let is_one_change = self.0.world.chance(500) && !self.stolen_keys().iter().any(|key| key.can_administer());
         let (admit, withdraw) = (self.membership_edit(new, true), self.membership_edit(old, false));
         let first_edit = |settings: &mut GovernedSettings| {

@@ -20,7 +20,7 @@ enum MembershipStep {
 }
 
 impl MembershipStep {
-    /// Asks this replica to make the change. Returns true if it is in effect, now or from an earlier attempt.
+    /// Asks `replica` to make the membership change. Returns `true` if this attempt or an earlier attempt succeeded.
     async fn apply(&self, replica: &Replica) -> bool {
         let sequencer = replica.sequencer();
         let result = match self {
@@ -87,7 +87,7 @@ impl SimCluster {
         self.crash(id);
     }
 
-    /// Number of spares left.
+    /// Returns the number of spare nodes that are still available as replacements.
     pub fn spare_count(&self) -> usize {
         self.0.spare_nodes.lock().len()
     }

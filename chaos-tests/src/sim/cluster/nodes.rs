@@ -34,7 +34,8 @@ const DISK_REPAIR_TIME: Duration = Duration::from_millis(500);
 const SCRUB_INTERVAL: Duration = Duration::from_secs(4);
 
 impl SimCluster {
-    /// Starts a node on its disk unless it already runs. Returns when it listens, or if it has crashed or begun a repair.
+    /// Starts a node from its disk, unless it is already running. Returns once the node is listening, has crashed, or
+    /// has begun a repair.
     pub async fn start(&self, id: NodeId) {
         self.start_replica(id, None).await;
     }
@@ -210,7 +211,8 @@ impl SimCluster {
             validation,
             flush_size,
             filter_bytes: state::FILTER_BYTES_DEFAULT,
-            // replicas that prepare entries ahead have to agree with those that do not
+            // Only node 1 processes small entries inline, while the other nodes prepare every entry ahead of applying
+            // it. This tests that both code paths give the same result.
             inline_entry_bytes_max: if id == 1 { node::state_machine::INLINE_BYTES_MAX } else { 0 },
             protocol_newest,
             accepted_day_ms: None,
@@ -278,7 +280,7 @@ impl SimCluster {
         })
     }
 
-    /// What the API of this node knows before its replica runs.
+    /// Returns the static node information that the node's API needs before the replica has started.
     #[must_use]
     pub fn node_info(&self, id: NodeId) -> NodeInfo {
         NodeInfo {
@@ -325,7 +327,7 @@ impl SimCluster {
         let reason = if has_started { stop.to_string() } else { format!("it does not start: {stop}") };
         let disk_failed = machine.disk.conditions().has_failed();
         let has_corrupt_log = machine.disk.has_hit_corrupt_log();
-        // Repairing a disk that was never corrupted would hide a bug.
+        // Allow a repair only if the simulation has corrupted this disk, because any other repair would hide a bug.
         let repair =
             self.integrity(id).filter(|it| machine.disk.table_corruptions() > 0 && it.restarts_for_repair(stop));
         self.crash(id);

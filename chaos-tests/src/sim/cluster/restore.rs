@@ -1,4 +1,4 @@
-//! Backups of a simulated cluster, and a cluster that continues from one.
+//! Takes backups of a simulated cluster, and restores them as a new cluster.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use super::SimCluster;
 use crate::sim::disk::SimDisk;
 
 impl SimCluster {
-    /// A new disk with a snapshot of a running node's state, and an empty log.
+    /// Copies a snapshot of a running node's state to a new disk. Returns the disk, its empty log and the copied state.
     pub async fn copy_state(&self, id: NodeId) -> Option<(SimDisk, Arc<dyn LogEngine>, LedgerState)> {
         let (group, source) = self.replica(id)?;
         let (snapshot, _) = group.spawn(async move { source.snapshot().await }).await.ok()?.ok()?.ok()?;
@@ -31,7 +31,8 @@ impl SimCluster {
         self.all_nodes().into_iter().filter(|id| *id > self.0.options.nodes).nth(restores)
     }
 
-    /// Makes a spare with a restored disk the only node of a cluster that has not started.
+    /// Copies `restored_disk` to the spare node `successor`, and makes that node the cluster's only member. The cluster
+    /// must not have started yet.
     pub(in crate::sim) fn restore_as_single_node(&self, successor: NodeId, restored_disk: &SimDisk) {
         self.disk(successor).fill_from(restored_disk);
         *self.0.in_service.lock() = BTreeSet::from([successor]);

@@ -21,7 +21,7 @@ const BYZANTINE_VALIDATOR: usize = 0;
 const HONEST_VALIDATOR: usize = 1;
 
 impl SimCluster {
-    /// Number of validators besides the nodes.
+    /// Returns the number of standalone validators, which excludes the nodes.
     pub fn validator_count(&self) -> usize {
         self.0.validators.len()
     }
@@ -32,7 +32,7 @@ impl SimCluster {
         self.0.validators.get(index).map(|machine| machine.key.party())
     }
 
-    /// Returns the keys of all validators besides the nodes, in index order.
+    /// Returns the signing keys of the standalone validators (excluding the nodes), in index order.
     pub(in crate::sim) fn validator_keys(&self) -> Vec<SigningKey> {
         self.0.validators.iter().map(|machine| machine.key.clone()).collect()
     }
@@ -48,8 +48,8 @@ impl SimCluster {
         self.0.validators.get(HONEST_VALIDATOR).map(|machine| &machine.address)
     }
 
-    /// Returns the validators that may be removed from the configuration. If two certificates are required, they come
-    /// from the node itself and from an honest validator, which therefore must stay.
+    /// Returns the indices of the validators that may be removed from the configuration. If a bundle needs two
+    /// certificates, the always-honest validator is excluded, because it must supply the second certificate.
     pub fn removable_validators(&self) -> Vec<usize> {
         let required_validator = (self.0.options.certificates_required > 1).then_some(HONEST_VALIDATOR);
         (0..self.validator_count()).filter(|index| Some(*index) != required_validator).collect()

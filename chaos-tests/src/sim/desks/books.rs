@@ -12,7 +12,7 @@ use state::BatchRecord;
 
 use super::orders::{FirmOrder, Trader, WHOLE_UNIT, WrittenAmount, asset, order_number};
 
-/// Minor units of each asset.
+/// The total amount of each asset, in minor units.
 pub(super) type AssetTotals = BTreeMap<AssetType, i128>;
 
 /// A ledger event that belongs to a firm's order.
@@ -26,7 +26,8 @@ pub(super) struct Booking {
     pub(super) kind: EventKind,
     pub(super) terms: Option<TermsId>,
     pub(super) legs: Vec<Leg>,
-    /// The parties whose references this event used. A swap has two, starting with the party that submitted it.
+    /// The parties whose settlement references appear in this event. A swap lists both parties, with the submitter
+    /// first.
     pub(super) reference_owners: Vec<Party>,
 }
 
@@ -72,12 +73,13 @@ pub(super) struct Books {
     pub(super) batch: u64,
     pub(super) bookings: Vec<Booking>,
     described_assets: BTreeSet<AssetType>,
-    /// For each asset, the minor units that an amount of "1" without a decimal point denotes. The asset's first
-    /// issuance or grant fixes this value.
+    /// For each asset, the factor that converts an amount without a decimal point to minor units. The asset's first
+    /// issuance or grant fixes the factor.
     integer_scales: BTreeMap<AssetType, i128>,
-    /// The first reference of every payment, issue and swap.
+    /// The references of all settled payments, issuances and swaps. If an event has several references, only the first
+    /// is recorded.
     pub(super) settled_references: Vec<SettlementReference>,
-    /// Events that belong to no order.
+    /// Descriptions of the ledger events that do not belong to any firm's order.
     pub(super) unexplained_events: Vec<String>,
 }
 
@@ -138,7 +140,7 @@ impl Books {
         self.integer_scales.get(asset).copied().unwrap_or(current_scale)
     }
 
-    /// Converts a written amount to minor units, according to the asset descriptions in this history.
+    /// Converts an amount from a firm's notation to minor units, using the asset's decimals in this ledger history.
     pub(super) fn minor_units(&self, amount: WrittenAmount) -> i128 {
         amount.minor_units(self.integer_scale(&asset(amount.symbol)))
     }
@@ -154,7 +156,7 @@ impl Books {
         legs.len() == expected_legs.len() && booked.collect::<BTreeSet<_>>() == expected_legs
     }
 
-    /// The bookings of an order up to a batch.
+    /// Returns the ledger events of the order numbered `order`, up to and including `batch`.
     pub(super) fn order_bookings(&self, order: u64, batch: u64) -> impl Iterator<Item = &Booking> {
         self.bookings.iter().filter(move |booking| booking.order == order && booking.batch <= batch)
     }

@@ -21,7 +21,7 @@ use super::venue::{HistoryPoint, SimIncarnation};
 use crate::check::Property;
 use crate::rng::SeededRng;
 
-/// Each trader's initial balance of each asset, written without a decimal point.
+/// The amount of each asset that is issued to each trader at the start of a run.
 const INITIAL_FUNDS: u64 = 1_000_000;
 /// The number of most recent orders that are preferred for resubmission. Older orders can still be resubmitted at any
 /// time.
@@ -29,7 +29,7 @@ const RECENT_ORDERS: usize = 6;
 
 type SettlementResult = Result<SettlementView, EngineError>;
 
-/// The callers of both firms. Clones share their orders.
+/// The simulated applications of both firms, which submit orders to the desks. Clones share the list of orders.
 #[derive(Debug, Clone)]
 pub(super) struct Callers {
     pub(super) auditor: Auditor,
@@ -46,7 +46,7 @@ impl Callers {
         Self { auditor: auditor.clone(), rng, desks: desks.to_vec(), wallet: wallet.clone(), orders }
     }
 
-    /// Describes the cash asset and funds all traders. Returns whether every step succeeded.
+    /// Publishes the cash asset's description and funds all traders. Returns whether every step succeeded.
     pub(super) async fn fund_traders(&self) -> bool {
         let mut is_done = self.describe_asset(CASH).await;
         for symbol in [CASH, BOND].into_iter().chain(LATE_DESCRIBED_SYMBOLS) {
@@ -95,7 +95,7 @@ impl Callers {
         self.add_order(|number| FirmOrder::payment(number, payer, receiver, WrittenAmount::draw(&self.rng, symbol)))
     }
 
-    /// A small payment that only a fault can prevent.
+    /// Creates an order for a payment so small that it can fail only because of an injected fault.
     pub(super) fn plain_payment(&self, payer: Trader) -> FirmOrder {
         let receiver = if payer == Trader::Alice { Trader::Bob } else { Trader::Alice };
         self.add_order(|number| FirmOrder::payment(number, payer, receiver, WrittenAmount::integer(1, CASH)))
@@ -185,7 +185,7 @@ impl Callers {
         if self.rng.chance(500) { order.party } else { order.counterparty }
     }
 
-    /// Sends any step of an earlier order, sometimes with another amount.
+    /// Resubmits a random step of an earlier order, sometimes with a different amount.
     async fn resubmit_earlier_order(&self) {
         let order = self.earlier_order();
         if order.is_in_house() && self.rng.chance(500) {
@@ -229,9 +229,9 @@ impl Callers {
         results
     }
 
-    /// Sends two items with one reference in one request: the second must not overtake the first.
+    /// Sends two instructions with the same reference in one request, and checks that the desk executes them in order.
     async fn send_pair(&self) {
-        // A number outside the shared list keeps other callers from resubmitting these orders concurrently.
+        // Use an order number that is not in `self.orders`, so that no other task resubmits these orders concurrently.
         let number = 1_000_000 + self.rng.between(0..=u64::from(u32::MAX));
         let items = if self.rng.chance(250) {
             let order = FirmOrder { number, ..self.new_trade_in_house() };
@@ -277,7 +277,7 @@ impl Callers {
         }
     }
 
-    /// Pays as `seriatim wallet` does: a new process that has no journal.
+    /// Makes a payment as `seriatim wallet` would, from a new client that has no journal.
     async fn pay_with_wallet(&self) {
         let order = if self.rng.chance(300) { self.new_payment() } else { self.earlier_order() };
         if order.party != Trader::Alice || order.receive.is_some() || ![CASH, BOND].contains(&order.deliver.symbol) {
@@ -350,7 +350,7 @@ impl Callers {
         });
     }
 
-    /// Describes an asset concurrently with an issuance of that asset.
+    /// Publishes an asset's description while the asset is concurrently being issued.
     async fn describe_during_issuance(&self) {
         let symbols: Vec<_> = LATE_DESCRIBED_SYMBOLS.into_iter().chain(UNISSUED_SYMBOLS).collect();
         let symbol = self.rng.pick(&symbols).copied().unwrap_or(CASH);

@@ -8,8 +8,8 @@
 //! and without references. The model has no matcher, queue or solver. It tracks the possible versions of each
 //! instruction, and checks the ledger against them.
 //!
-//! Faults that roll back a desk or the ledger are injected in a second phase, `stops`, which has two desks with the
-//! same keys. A third phase, `rotations`, rotates those keys.
+//! A second phase, in the `stops` module, runs two desks with the same keys and injects faults that roll back a desk or
+//! the ledger. A third phase, in the `rotations` module, rotates those keys.
 
 mod requests;
 mod transfers;

@@ -18,16 +18,18 @@ use super::venue::SimIncarnation;
 use crate::check::Property;
 
 const HEADER: &str = "action,reference,party,counterparty,deliver,receive,expires in,settlement date,status\n";
-/// The two last cells of a line that is not due.
+/// Values for the settlement date and status columns that stop a trade file line from being due: a future date, or a
+/// hold.
 const NOT_DUE_CELLS: [&str; 2] = ["2099-01-01,", ",on hold"];
 /// How long the wallet may take to catch up before its user interrupts it.
 const WALLET_START_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Callers {
-    /// Sends a file of new and earlier orders.
+    /// Sends a trade file with a random mix of new and previously submitted orders.
     pub(super) async fn send_file(&self) {
         let trader = if self.rng.chance(600) { Trader::Alice } else { Trader::Bob };
-        // The wallet has only one key, so it submits only one side of a trade that a desk would settle as a swap.
+        // Sometimes send the file through the wallet. The wallet has only Alice's key, so it submits only her side of a
+        // trade that a desk would settle as a swap.
         let is_for_wallet = trader == Trader::Alice && self.rng.chance(200);
         let mut lines: Vec<(FirmOrder, OrderStep)> = Vec::new();
         for _ in 0..self.rng.between(1..=4) {
@@ -104,7 +106,8 @@ impl Callers {
         auditor.record_response(attempt, &format!("{:?}: {}", report.status, report.detail()));
         match (&report.error, &report.settlement) {
             (Some(error), _) if attempt.step == OrderStep::Pay => return auditor.check_error(attempt, error),
-            // a side of a trade takes several steps, and may fail after the first
+            // Do not check the error of a trade line, because a trade takes several steps and may fail after the first
+            // has taken effect.
             (Some(_), _) => return,
             (None, Some(view)) => auditor.check_settlement(attempt, &SettlementJson::from_view(view)),
             (None, None) => {}

@@ -52,7 +52,8 @@ struct HostState {
     wants_new_journal: bool,
     has_had_new_journal: bool,
     process: Option<(TaskGroup, Arc<Engine>)>,
-    /// Incremented on every start and crash, so that an outdated scheduled restart does nothing.
+    /// The number of times that the desk has started or crashed. A scheduled restart is skipped if this count has
+    /// changed.
     generation: u64,
 }
 
@@ -63,7 +64,7 @@ struct FirmKeys {
     party_files: Mutex<BTreeMap<&'static str, PartyFile>>,
 }
 
-/// The key in a simulated key file.
+/// Derives the key of a simulated key file from the file's name.
 pub(super) fn key_from_source(source: &KeySource) -> Key {
     Key::from_seed(*blake3::hash(source.to_string().as_bytes()).as_bytes())
 }
@@ -143,8 +144,8 @@ impl DeskHost {
         }
     }
 
-    /// Returns the parties whose balances are hidden on a private ledger by every machine in `hosts` that acts for
-    /// them.
+    /// Returns the parties whose balances stay hidden on a private ledger, because all of their hosts use the `shards`
+    /// strategy.
     pub(super) fn parties_with_hidden_balances<'a>(
         hosts: impl Iterator<Item = &'a Self> + Clone,
     ) -> Vec<ledger::Party> {
@@ -157,7 +158,7 @@ impl DeskHost {
         hosts.clone().flat_map(Self::traders).filter(is_hidden).map(|trader| trader.party()).collect()
     }
 
-    /// A new client on this machine.
+    /// Creates a ledger client that runs on this machine.
     pub(super) fn client(&self) -> Client {
         self.configure_client(Client::builder().sign_observed_head(true)).connect().expect("the client has endpoints")
     }
@@ -253,12 +254,12 @@ impl DeskHost {
         }));
     }
 
-    /// Cuts the power. Returns false if the desk was not running.
+    /// Simulates a power cut on the desk's machine. Returns false if the desk was not running.
     pub(super) fn crash(&self) -> bool {
         let mut state = self.state();
         let Some((group, _)) = state.process.take() else { return false };
         state.generation += 1;
-        // Writes that the process makes while its tasks are dropped go to the discarded disk.
+        // Switch to a copy of the durable content, so that any writes made while the tasks are dropped are discarded.
         state.disk = durable_copy(&state.disk);
         self.0.world.record(&TraceEvent::Crashed(self.address()));
         group.abort_all();
@@ -274,7 +275,7 @@ impl DeskHost {
         self.state().wants_new_journal = true;
     }
 
-    /// Replaces the disk of a desk that does not run by an empty one.
+    /// Replaces the desk's disk with an empty disk. The desk must not be running.
     pub(super) fn lose_disk(&self) {
         let (mut state, incarnation) = (self.state(), self.0.venue.now().incarnation);
         (state.disk, state.journal_incarnation) = (MemoryDisk::with_delays(Arc::new(self.0.world.fork())), incarnation);
@@ -289,13 +290,13 @@ impl DeskHost {
         }
     }
 
-    /// Keeps the disk's present content as the copy for [`Self::roll_back_disk`].
+    /// Saves a copy of the disk's durable content, which [`Self::roll_back_disk`] later restores.
     pub(super) fn copy_disk(&self) {
         let mut state = self.state();
         state.saved_disk = Some((durable_copy(&state.disk), state.journal_incarnation));
     }
 
-    /// Removes a file, if it exists, from the data directory of a desk that does not run.
+    /// Removes a file from the desk's data directory, if the file exists. The desk must not be running.
     pub(super) fn lose_file(&self, name: &str) {
         drop(self.state().disk.rename(&Path::new(DATA_DIR).join(name), Path::new("/lost")));
     }

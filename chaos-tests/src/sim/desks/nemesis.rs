@@ -19,7 +19,7 @@ use crate::sim::options::SimulationOptions;
 use crate::sim::provers::Provers;
 use crate::sim::world::{Simulation, TraceEvent};
 
-/// The faults of a cluster that its clients can tell apart.
+/// The cluster faults that desk simulations inject. Each has a distinct effect on the cluster's clients.
 const CLUSTER_FAULTS: [SimFault; 8] = [
     SimFault::CrashNode,
     SimFault::CrashLeader,
@@ -42,7 +42,7 @@ pub(super) struct DeskNemesis {
     world: Simulation,
     venue: Venue,
     desks: Vec<DeskHost>,
-    /// The addresses of desks and wallet.
+    /// The network addresses of the desks and the wallet.
     addresses: Vec<Address>,
     options: SimulationOptions,
     schedule: FaultSchedule,
@@ -62,7 +62,7 @@ impl DeskNemesis {
         Self { world, venue, desks: desks.to_vec(), addresses, options, schedule }
     }
 
-    /// Causes faults until this virtual time, then repairs everything.
+    /// Injects faults until the virtual time `until`, and then repairs the cluster and restarts the desks.
     pub(super) async fn run(self, until: Duration) {
         let rng = self.world.fork();
         let desk_faults = SimFault::value_variants().iter().copied().filter(|kind| kind.affects_desks());
@@ -146,7 +146,7 @@ impl DeskNemesis {
         false
     }
 
-    /// Takes a backup now, and restores it a while later.
+    /// Takes a backup in the background, and restores the cluster from it after a random delay.
     fn restore(&self, rng: SeededRng, until: Duration) -> bool {
         let Self { world, venue, .. } = self.clone();
         drop(tokio::spawn(async move {
@@ -173,7 +173,8 @@ impl DeskNemesis {
     }
 }
 
-/// Crashes a desk, changes something while it is down, and starts it later. Returns false if it was not running.
+/// Crashes a desk, calls `change` on its machine, and restarts the desk after `downtime`. Returns false if the desk was
+/// not running.
 fn restart(desk: &DeskHost, downtime: Duration, change: impl FnOnce(&DeskHost)) -> bool {
     let has_crashed = desk.crash();
     if has_crashed {

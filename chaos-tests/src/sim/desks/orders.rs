@@ -11,16 +11,17 @@ use crate::rng::SeededRng;
 
 /// The number of decimals in every asset description.
 pub(super) const DECIMALS: u8 = 2;
-/// Minor units in a whole unit of a described asset.
+/// The number of minor units in one whole unit of an asset that has `DECIMALS` decimals.
 pub(super) const WHOLE_UNIT: i128 = 100;
 
-/// The cash asset, which is described before it is issued.
+/// The symbol of the cash asset, whose description (name and decimals) is published before its first issuance.
 pub(super) const CASH: &str = "USD";
-/// A security that is never described.
+/// The symbol of a security for which no asset description is published, so its amounts have no decimals.
 pub(super) const BOND: &str = "BOND";
-/// Assets that are issued at the start and may be described at any later time.
+/// The symbols of assets that are issued at the start of a run, and whose asset descriptions may be published later.
 pub(super) const LATE_DESCRIBED_SYMBOLS: [&str; 2] = ["LATEA", "LATEB"];
-/// Assets that may be issued and described at any time, even concurrently.
+/// The symbols of assets that start out unissued. Their issuance and the publication of their descriptions may happen
+/// at any time, even concurrently.
 pub(super) const UNISSUED_SYMBOLS: [&str; 3] = ["NEWA", "NEWB", "NEWC"];
 
 /// Groups of spellings that look like the same reference. `#` stands for the order number.
@@ -71,7 +72,7 @@ impl Trader {
     }
 }
 
-/// The bank's asset with this symbol.
+/// Returns the asset type that the bank issues under `symbol`.
 pub(super) fn asset(symbol: &str) -> AssetType {
     AssetType { issuer: Trader::Bank.party(), symbol: symbol.parse().expect("the symbols here are valid") }
 }
@@ -136,7 +137,7 @@ pub(super) struct FirmOrder {
 /// An action that a party requests for an order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OrderStep {
-    /// Pays or issues.
+    /// Makes a payment, or an issuance if the payer is the bank.
     Pay,
     Propose,
     Accept,
@@ -193,7 +194,7 @@ impl FirmOrder {
         spelling.unwrap_or(&"#").replace('#', &self.number.to_string())
     }
 
-    /// The party that takes a step.
+    /// Returns the trader that submits `step` of this order.
     pub(super) const fn actor(&self, step: OrderStep) -> Trader {
         match step {
             OrderStep::Pay | OrderStep::Propose | OrderStep::Withdraw => self.party,
@@ -239,7 +240,7 @@ impl FirmOrder {
     }
 }
 
-/// The number of the order that has this reference, however it is spelled.
+/// Parses the order number from any spelling of an order's reference.
 pub(super) fn order_number(reference: &str) -> Option<u64> {
     let digits = reference.chars().skip_while(|it| !it.is_ascii_digit()).take_while(char::is_ascii_digit);
     digits.collect::<String>().parse().ok()

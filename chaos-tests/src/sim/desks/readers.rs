@@ -1,4 +1,4 @@
-//! Systems of Alice's firm that follow her desks' events, and page through their lists.
+//! Simulates applications at Alice's firm that read her desks' event streams and paginated settlement lists.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -97,8 +97,8 @@ impl EventReader {
             return;
         };
         let match_next = |incarnation: &SimIncarnation| self.match_next_bookings(&incarnation.books, &items);
-        // A desk that has not yet noticed a restore returns events that were undone. The reader gets an error when it
-        // resumes after them.
+        // Search earlier incarnations too, because a desk that has not yet noticed a restore returns events that the
+        // restore undid. The reader gets an error when it resumes after those events.
         let bookings = auditor.venue.incarnations().iter().rev().find_map(match_next);
         auditor.check(Property::Delivery, bookings.is_some(), || {
             let positions: Vec<&str> = items.iter().map(|settlement| settlement.text_field("position")).collect();
@@ -124,8 +124,8 @@ impl EventReader {
         }
     }
 
-    /// Returns the bookings that match `items`, if `books` starts with the events that the reader has seen and
-    /// continues with exactly these items.
+    /// Returns the model's events that correspond to `items`, or `None` unless `items` directly follow the previously
+    /// received events in `books`.
     fn match_next_bookings(&self, books: &Books, items: &[SettlementJson]) -> Option<Vec<Booking>> {
         let mut followed = books.bookings.iter().filter(|booking| involves_alices_firm(booking));
         (items.is_empty() || followed.by_ref().take(self.seen_bookings.len()).eq(&self.seen_bookings)).then_some(())?;
@@ -165,7 +165,8 @@ impl EventReader {
     }
 }
 
-/// Pages through all settlements, or through the open ones, at either desk.
+/// Reads the paginated list of all settlements, or of open settlements, from Alice's desks and checks it against the
+/// model.
 pub(super) async fn read_list(callers: Callers) {
     let Callers { auditor, rng, .. } = &callers;
     let (only_open, started_at) = (rng.chance(500), auditor.venue.now());

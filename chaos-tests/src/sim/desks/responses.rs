@@ -22,7 +22,8 @@ pub(super) struct Attempt {
     pub(super) order: FirmOrder,
     pub(super) step: OrderStep,
     pub(super) started_at: HistoryPoint,
-    /// False once the sender has received a response that says the attempt had no effect.
+    /// Whether the attempt may have changed the ledger. Becomes false when a response says that the attempt had no
+    /// effect.
     may_have_effect: bool,
 }
 
@@ -73,7 +74,8 @@ impl std::fmt::Display for SettlementJson {
     }
 }
 
-/// Records every attempt and checks its response. Clones share the recorded attempts.
+/// Records every attempt to submit an order, and checks each response against the model. Clones share the recorded
+/// attempts.
 #[derive(Debug, Clone)]
 pub(super) struct Auditor {
     pub(super) world: Simulation,
@@ -88,7 +90,7 @@ impl Auditor {
         Self { world: world.clone(), venue: venue.clone(), prunes_references, attempts: Arc::default() }
     }
 
-    /// Counts a check, and reports it if it fails.
+    /// Counts one check of `property`, and records a violation if `holds` is false.
     pub(super) fn check(&self, property: Property, holds: bool, message: impl FnOnce() -> String) {
         self.world.count_checks(property, 1);
         if !holds {
@@ -344,7 +346,8 @@ impl Attempt {
             booking.reference_owners.first().copied() == actor,
             booking.reference_owners.last().copied() == actor,
         );
-        // A party that has also proposed has used its reference for its own proposal.
+        // Check that the trader first used its reference for this settlement. If both sides proposed, each reference
+        // belongs to that side's own proposal.
         let has_reference_of = |trader| {
             let first = books.order_bookings(booking.order, booking.batch).find(|it| it.uses_reference_of(trader));
             first.is_some_and(|first| first.is_same_settlement(booking))
@@ -357,7 +360,8 @@ impl Attempt {
                 self.can_cause(booking.kind) && self.order.parties().into_iter().all(has_reference_of)
             }
             OrderStep::Side(_) => booking.status() == SettlementStatus::Settled,
-            // The ledger does not retain the outcome of a proposal indefinitely, and these steps move no money.
+            // Never require these steps to repeat an earlier result, because they move no money and the ledger does not
+            // retain a proposal's outcome indefinitely.
             OrderStep::Withdraw | OrderStep::Reject | OrderStep::Hold(_) => false,
         };
         is_complete && books.legs_match_order(&booking.legs, &self.order)

@@ -1,4 +1,4 @@
-//! Runs one seed with desks, from beginning to end.
+//! Runs the desk simulation for one seed, from setup to the final checks.
 
 use std::time::Duration;
 
@@ -27,7 +27,8 @@ use crate::sim::world::Simulation;
 pub(super) const STEP_DURATION: Duration = Duration::from_millis(1_250);
 /// How long desks and callers may take to recover after the last fault.
 pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(300);
-/// Share of ledgers that start with the last protocol version that prunes references with the history, in thousandths.
+/// The share of ledgers that start on an old protocol version, in thousandths. That version is the last that prunes
+/// references together with the history.
 const OLD_PROTOCOL_PER_MILLE: u32 = 150;
 
 pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport {
@@ -87,7 +88,7 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
         .iter()
         .for_each(|incarnation| privacy::check_counterparties(&world, &incarnation.observations));
     let mut hidden_parties = DeskHost::parties_with_hidden_balances(desks.iter());
-    // Alice also makes single wallet payments, which hide nothing
+    // Exclude Alice, because her single payments from the wallet do not hide her balance.
     hidden_parties.retain(|party| *party != Trader::Alice.party());
     venue
         .incarnations()

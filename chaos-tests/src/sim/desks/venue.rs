@@ -1,4 +1,5 @@
-//! The ledger as firms see it: one cluster after another, each restored from a backup of the one before.
+//! The ledger on which the simulated firms settle. It is a sequence of clusters, each restored from a backup of its
+//! predecessor.
 
 use std::sync::{Arc, MutexGuard};
 
@@ -35,7 +36,7 @@ pub(super) struct SimIncarnation {
     pub(super) observations: Observations,
     /// The last batch of the backup from which this cluster was restored, or 0 for the first cluster.
     pub(super) restored_at_batch: u64,
-    /// The first batch that no replica has been observed to prune.
+    /// The oldest batch that, as far as observed, every replica still retains.
     pub(super) first_retained_batch: u64,
     pub(super) books: Books,
 }
@@ -105,7 +106,7 @@ impl Venue {
         }
     }
 
-    /// Whether `holds` is true after at least one batch between `since` and now.
+    /// Whether the predicate `holds` was true at any point in the ledger's history from `since` until now.
     pub(super) fn was_true_since(&self, since: HistoryPoint, holds: impl Fn(&SimIncarnation, u64) -> bool) -> bool {
         self.incarnations().iter().enumerate().skip(since.incarnation).any(|(number, incarnation)| {
             let first = if number == since.incarnation { since.batch } else { incarnation.restored_at_batch };

@@ -1,4 +1,5 @@
-//! Corruption of simulated tables. It is part of the data, so snapshots, transfers and copies of a disk carry it.
+//! Injected corruption of the simulated tables. Corruption is stored with the data, so it spreads through snapshots,
+//! snapshot transfers and disk copies.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use storage::{StorageFault, Table};
@@ -12,12 +13,12 @@ pub enum Corruption {
     Rows {
         /// The name of the affected table.
         table: String,
-        /// One bit for each of eight groups of rows, by the last byte of their keys.
+        /// A bit mask that selects the corrupt rows. Bit `n` selects the rows whose last key byte equals `n` modulo 8.
         row_group_mask: u8,
     },
-    /// No read touches the corrupt bytes.
+    /// The corruption affects no read, so only a checksum of the whole file detects it.
     Latent,
-    /// The store works while it is open, but does not open again.
+    /// The store's metadata is corrupt. The open store keeps working, but cannot be reopened.
     Metadata,
     /// A compaction hits the corruption, after which the store fails every sync.
     Compaction,
@@ -26,13 +27,13 @@ pub enum Corruption {
 /// The kind of file that is corrupted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CorruptFile {
-    /// A file of the tables that no snapshot has hashed yet.
+    /// A table file that is too new to be included in any snapshot.
     New,
-    /// A file that the tables share with the stored snapshots.
+    /// A table file that belongs to both the current tables and the stored snapshots.
     Shared,
-    /// A file that only the stored snapshots still have.
+    /// A file that belongs to the stored snapshots but no longer to the current tables.
     SnapshotOnly,
-    /// A file of the next snapshot that this disk receives.
+    /// A file in the next snapshot that the node receives from a peer.
     Incoming,
 }
 
@@ -49,7 +50,7 @@ impl Corruption {
         }
     }
 
-    /// Fails if this row is affected.
+    /// Returns a corruption error if the row with `key` in `row_table` is corrupt.
     pub(super) fn check_row(&self, disk: &str, row_table: Table, key: &[u8]) -> Result<(), StorageFault> {
         let group = 1 << (key.last().copied().unwrap_or_default() % 8);
         let is_hit = matches!(self, Self::Rows { table, row_group_mask } if table == row_table.name() && row_group_mask & group != 0);

@@ -21,7 +21,7 @@ use crate::sim::world::Simulation;
 
 type KvRows = BTreeMap<(Table, Bytes), Bytes>;
 
-/// The storage of the tables. Clones are the same medium.
+/// The simulated storage for a node's key-value tables. Clones share the same data.
 #[derive(Debug, Clone)]
 pub struct KvMedium {
     world: Simulation,
@@ -33,21 +33,21 @@ pub struct KvMedium {
 
 #[derive(Debug, Default)]
 struct KvMediumState {
-    /// Incremented whenever the medium is opened or loses power, which invalidates the engines of earlier generations.
+    /// The id of the currently valid store handle. Every open and power cut increments the id, which invalidates older
+    /// handles.
     generation: u64,
     durable_rows: KvRows,
-    /// `durable_rows` plus all later writes.
+    /// The rows that reads return: the durable rows with all unsynced writes applied.
     visible_rows: KvRows,
     unsynced: Vec<KvBatch>,
     snapshots: VecDeque<Arc<SimSnapshot>>,
     /// The durable rows and the snapshots at the time of the last rollback.
     rollback_content: Option<(KvRows, VecDeque<Arc<SimSnapshot>>)>,
-    /// The injected corruption of the rows. `was_hashed` says whether the newest snapshot hashed their file before it
-    /// became corrupt.
+    /// The corruption that has been injected into the current tables, if any.
     corruption: Option<Corruption>,
     was_hashed: bool,
     corrupts_incoming: bool,
-    /// How often corruption was injected.
+    /// The number of corruptions that have been injected.
     corruption_count: u32,
     staged: Option<KvMedium>,
     integrity_record: Option<Vec<u8>>,
@@ -56,14 +56,14 @@ struct KvMediumState {
 }
 
 impl KvMediumState {
-    /// Replaces the whole content, durably.
+    /// Durably replaces all rows and their injected corruption, and discards the unsynced writes.
     fn replace(&mut self, rows: KvRows, corruption: Option<Corruption>) {
         self.unsynced.clear();
         (self.durable_rows, self.visible_rows, self.corruption) = (rows.clone(), rows, corruption);
     }
 }
 
-/// Changes that are written together: a value, or `None` to delete the row.
+/// A batch of row changes that is written atomically. Each change has the row's new value, or `None` to delete the row.
 #[derive(Debug, Default)]
 struct KvBatch(Vec<((Table, Bytes), Option<Bytes>)>);
 
@@ -87,21 +87,21 @@ fn write(rows: &mut KvRows, KvBatch(changes): &KvBatch) {
 }
 
 impl KvMedium {
-    /// An empty medium.
+    /// Creates table storage that contains no rows or snapshots.
     #[must_use]
     pub fn new(world: &Simulation, name: &str, conditions: &DiskConditions, bug: Option<EnvironmentBug>) -> Self {
         let state = Arc::default();
         Self { world: world.clone(), name: name.into(), conditions: conditions.clone(), bug, state }
     }
 
-    /// Erases everything, as if the disk had been replaced.
+    /// Erases all tables, snapshots and cache files, as if the disk had been replaced.
     pub(super) fn wipe(&self) {
         let mut state = self.state();
         let generation = state.generation;
         *state = KvMediumState { generation, ..KvMediumState::default() };
     }
 
-    /// Rolls the tables and snapshots back to their content at the previous call.
+    /// Rolls the tables and snapshots back to the content saved by the previous call of this method.
     pub(super) fn roll_back(&self) {
         let mut state = self.state();
         let current = (state.durable_rows.clone(), state.snapshots.clone());
@@ -174,7 +174,8 @@ impl KvMedium {
             write(&mut state.durable_rows, batch);
         }
         state.visible_rows = state.durable_rows.clone();
-        // The corruption is not drawn at random, because an extra draw would change the run of every regression seed.
+        // Derive the corruption of the cache files from the row count, because drawing a random number would change the
+        // run of every regression seed.
         let corruption_seed = state.visible_rows.len();
         for file in state.cache_files.values_mut().filter(|file| !file.is_empty()) {
             let at = file.len().saturating_sub(1 + corruption_seed * 997 % 40_000);
@@ -284,7 +285,8 @@ impl KvStore for SimKvStore {
     /// store allows.
     fn expire(&self, table: Table, expiry: RowExpiry) -> Result<(), StorageFault> {
         let state = &mut *self.lock_if_alive()?;
-        // The choice is not drawn at random, because an extra draw would change the run of every regression seed.
+        // Use the row count to decide whether to drop the rows, because drawing a random number would change the run of
+        // every regression seed.
         if state.visible_rows.len().is_multiple_of(2) {
             for rows in [&mut state.visible_rows, &mut state.durable_rows] {
                 rows.retain(|(row_table, key), value| *row_table != table || !expiry.includes(key, value));
@@ -305,7 +307,8 @@ impl KvStore for SimKvStore {
         let stale = state.snapshots.back().filter(|_| self.medium.has_bug(EnvironmentBug::SnapshotAheadOfContent));
         let intact = stale.map_or_else(|| snapshot::encode(included_rows), |before| before.content());
         let content = state.corruption.as_ref().map_or(intact.clone(), |it| snapshot::with_corruption(&intact, it));
-        // as in the real store, a file that the previous snapshot has hashed is not read again
+        // Reuse the hash from the previous snapshot, as the real store does, so later corruption of the file is not
+        // noticed here.
         let is_known = state.was_hashed && state.snapshots.back().is_some_and(|previous| !previous.is_discarded());
         let hash = match state.corruption {
             Some(_) if self.medium.has_bug(EnvironmentBug::SnapshotHashesCorruptFiles) => blake3::hash(&content),
@@ -397,7 +400,8 @@ impl KvStore for SimKvStore {
     }
 }
 
-/// Tables that are separate from a store's own, and become invalid together with that store.
+/// A private copy of the tables that can be modified and then installed in the store. The copy becomes invalid when the
+/// store crashes or is reopened.
 #[derive(Debug)]
 struct SimDetachedTables {
     medium: KvMedium,
@@ -439,8 +443,8 @@ impl DetachedTables for SimDetachedTables {
     }
 }
 
-/// Removes one output from the batch, together with its row in the owners' table, whose key ends with the output's
-/// identifier.
+/// Drops one new unspent output from a write batch, to inject a bug. The output's row in the owner index is dropped
+/// too.
 fn without_one_unspent_output(KvBatch(mut changes): KvBatch) -> KvBatch {
     let put = changes.iter().filter(|((table, _), value)| *table == Table::Live && value.is_some());
     // Choose the smallest key for determinism, because the batch is in hash map order.

@@ -19,7 +19,7 @@ use crate::sim::world::{Simulation, TraceEvent};
 /// The extra sync delay when an injected bug acknowledges writes before they are synced.
 const LATE_SYNC_DELAY: Duration = Duration::from_millis(300);
 
-/// The storage of a log. Clones are the same medium.
+/// The simulated storage for a node's Raft log. Clones share the same data.
 #[derive(Debug, Clone)]
 pub struct LogMedium {
     world: Simulation,
@@ -31,12 +31,13 @@ pub struct LogMedium {
 
 #[derive(Debug, Default)]
 struct LogMediumState {
-    /// Incremented whenever the medium is opened or loses power, which invalidates the engines of earlier generations.
+    /// The id of the currently valid log handle. Every open and power cut increments the id, which invalidates older
+    /// handles.
     generation: u64,
     durable: LogContent,
-    /// `durable` plus all queued batches.
+    /// The log content including unsynced writes: the durable content with all queued batches applied.
     written_content: LogContent,
-    /// `durable` at the time of the last roll-back.
+    /// The durable content that the last rollback saved, and that the next rollback restores.
     rollback_content: Option<LogContent>,
     queue: VecDeque<QueuedBatch>,
     syncing: bool,
@@ -90,7 +91,7 @@ impl LogContent {
         Ok(())
     }
 
-    /// Applies only the value of this key from a batch.
+    /// Applies only the batch's writes to the metadata key `meta_key`, and ignores its other operations.
     fn apply_meta(&mut self, batch: &LogBatch, meta_key: MetaKey) {
         for op in batch.ops() {
             if let LogOp::PutMeta { key, value } = op
@@ -117,7 +118,7 @@ impl LogContent {
 }
 
 impl LogMedium {
-    /// An empty medium.
+    /// Creates storage with an empty log.
     #[must_use]
     pub fn new(world: &Simulation, name: &str, conditions: &DiskConditions, bug: Option<EnvironmentBug>) -> Self {
         let state = Arc::default();
@@ -128,14 +129,14 @@ impl LogMedium {
         &self.conditions
     }
 
-    /// Erases everything, as if the disk had been replaced.
+    /// Erases the log's entries and metadata, as if the disk had been replaced.
     pub(super) fn wipe(&self) {
         let mut state = self.state();
         let generation = state.generation;
         *state = LogMediumState { generation, ..LogMediumState::default() };
     }
 
-    /// Rolls the log back to its content at the previous call.
+    /// Rolls the log back to the content saved by the previous call of this method.
     pub(super) fn roll_back(&self) {
         let mut state = self.state();
         let current = state.durable.clone();
@@ -170,7 +171,8 @@ impl LogMedium {
         let waiting = state.queue.len();
         let survived = surviving_write_count(&self.world, waiting);
         for (position, queued) in std::mem::take(&mut state.queue).into_iter().enumerate() {
-            // the first lost batch was being written when the power failed, so it may be torn
+            // Treat the first batch after the survivors as a torn write, because it was being written when the power
+            // failed.
             if position < survived || (position == survived && self.survives_torn_write(&queued.batch)) {
                 state.make_durable(&queued.batch);
             } else if self.has_bug(EnvironmentBug::CommittedAheadOfLog) {
@@ -186,7 +188,8 @@ impl LogMedium {
         (survived, waiting - survived)
     }
 
-    /// Whether a batch survives a torn write, of which only some sectors reached the disk. The real log's recovery decides.
+    /// Simulates a torn write of `batch`, in which only random sectors reach the disk. Returns whether the production
+    /// log's recovery code recovers the batch.
     fn survives_torn_write(&self, batch: &LogBatch) -> bool {
         let (salt, written_sectors) = (self.world.between(0..=u64::MAX), self.world.between(0..=u64::MAX));
         let found =
@@ -206,7 +209,7 @@ impl LogMedium {
         self.state().queue.iter().flat_map(|queued| queued.batch.ops()).any(predicate)
     }
 
-    /// Syncs queued batches until the queue is empty, or the medium loses power or is reopened.
+    /// Syncs queued batches until the queue is empty, the power is cut, or the log is reopened.
     async fn sync(self, generation: u64) {
         loop {
             let batch_count = {
@@ -231,7 +234,7 @@ impl LogMedium {
             for _ in 0..batch_count {
                 let Some(queued) = state.queue.pop_front() else { break };
                 state.make_durable(&queued.batch);
-                // The waiting task may have been dropped.
+                // Ignore a send error, because the task that was waiting for the sync may have been dropped.
                 drop(queued.completion.send(Ok(())));
             }
             drop(state);
@@ -276,7 +279,7 @@ impl LogMediumState {
     }
 }
 
-/// The record with its last byte changed.
+/// Returns a copy of `record` with one bit of its last byte flipped.
 fn with_a_byte_changed(record: &Bytes) -> Bytes {
     let mut bytes = record.to_vec();
     bytes.last_mut().into_iter().for_each(|byte| *byte ^= 1);

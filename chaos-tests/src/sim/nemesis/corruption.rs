@@ -13,8 +13,8 @@ use crate::sim::disk::{CorruptFile, Corruption};
 /// The maximum number of corruptions injected into one disk. A crash can cause a repair to be repeated, and a node
 /// stops repairing itself after ten repairs in a day.
 const CORRUPTIONS_PER_DISK_MAX: u32 = 4;
-/// The number of task polls after which a repair is interrupted. `REPAIR_WRITES` is the equivalent in disk writes. Both
-/// ranges span a whole repair.
+/// The range of the number of task polls after which a crash interrupts a table repair. This range and `REPAIR_WRITES`
+/// both span a whole repair.
 const REPAIR_POLLS: RangeInclusive<u64> = 0..=120;
 const REPAIR_WRITES: RangeInclusive<u64> = 1..=40;
 /// How long all repairs may take when no fault is active.

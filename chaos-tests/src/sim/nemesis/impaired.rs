@@ -1,4 +1,5 @@
-//! Injects randomly generated link and node impairments, which last until the progress check has a verdict.
+//! Injects randomly generated link and node impairments, and leaves them in place while checking that the cluster makes
+//! progress.
 
 use std::time::Duration;
 
@@ -18,19 +19,21 @@ use crate::sim::cluster::SimCluster;
 use crate::sim::sites::RTT_MAX;
 use crate::workload::WorkloadMarket;
 
-/// Separates the random sequence of impairments from the seed's other sequences.
+/// A mask that is XORed with the seed to give impairments their own random stream.
 const RNG_MASK: u64 = 0x494d_5041_4952_4544;
-/// The minimum duration of an impairment, long enough for repeated elections to exceed their limit.
+/// The minimum duration of an impairment. It is long enough for a cluster that keeps re-electing leaders to exceed the
+/// allowed number of elections.
 const DURATION_MIN: Duration = Duration::from_secs(20);
-/// The possible numbers of receivers of the one large transaction in each window. At the minimum bandwidth, the largest
-/// takes longer to send than the simulator's timeouts.
+/// The possible numbers of receivers in the large transaction that is submitted to an impaired cluster. At the minimum
+/// bandwidth, sending the largest transaction takes longer than the simulator's timeouts.
 const RECEIVER_COUNTS: [u16; 3] = [64, 512, 2_048];
-/// The size of an output to a new party, in bytes, in a bundle that is not packed.
+/// The size in bytes of one output to a new party, in a bundle that does not use the packed encoding.
 const OUTPUT_BYTES: usize = 87;
 const PACKED_OUTPUT_BYTES: usize = 41;
 
 impl SimNemesis {
-    /// Impairs the cluster, checks its progress, and repairs everything. The random faults ended at `faults_ended_at`.
+    /// Applies random link and node impairments, checks that the cluster makes progress, and removes the impairments.
+    /// `faults_ended_at` is the virtual time at which the earlier random faults ended.
     pub(in crate::sim) async fn impair(
         &self,
         seed: u64,
@@ -60,7 +63,8 @@ impl SimNemesis {
 
         let (mut findings, allowance) = (CheckResults::default(), required.allowance);
         let majority = required.working_majority.clone().unwrap_or_default();
-        // Clients may be unable to reach the other nodes, so the cluster must not depend on work arriving there.
+        // Send requests to only some of the nodes outside the working majority. Real clients may be unable to reach
+        // those nodes, so progress must not depend on requests arriving there.
         let others = voters.iter().copied().filter(|id| !majority.contains(id) && rng.chance(600));
         tasks.spawn(client.clone().probe_nodes(others.collect(), allowance, None));
         let wide_nodes: Vec<NodeId> = rng.pick(&voters).into_iter().chain(&majority).copied().collect();

@@ -1,4 +1,4 @@
-//! Sustained faults, which last until the availability check has a verdict.
+//! Injects sustained faults, which stay in place while the cluster's availability is checked.
 //!
 //! The random faults are too brief for an availability verdict, and rarely leave a healthy majority. Sustained faults
 //! are therefore injected afterwards, once the cluster has recovered. They are drawn from a separate random sequence.
@@ -39,27 +39,31 @@ const INJECTORS: [(SimFault, Injector); 10] = [
     (SimFault::BlockConnections, |nemesis| nemesis.block_connections().map(SustainedFault::without_node)),
 ];
 
-/// Separates the random sequence of sustained faults from the seed's other sequences.
+/// A mask that is XORed with the seed to give sustained faults their own random stream.
 const RNG_MASK: u64 = 0x5355_5354_4149_4e44;
-/// The first number of a sustained fault in the schedule, beyond those of the random faults.
+/// The schedule number of the first sustained fault, chosen to exceed the numbers of all random faults.
 const FIRST_FAULT_NUMBER: usize = 1_000_000;
-/// Share of seeds with a sustained fault if the seed chooses the kinds of faults, in thousandths.
+/// The share of seeds that inject a sustained fault, in thousandths. Applies only if the options do not specify fault
+/// kinds.
 const SEEDS_PER_MILLE: u32 = 500;
-/// The number of availability windows in a run whose options specify the fault kinds.
+/// The number of availability checks under sustained faults in a run whose options specify the fault kinds.
 const WINDOWS_WITH_EXPLICIT_KINDS: usize = 3;
-/// Share of windows with a second fault, in thousandths.
+/// The share of availability checks that run under two sustained faults instead of one, in thousandths.
 const SECOND_FAULT_PER_MILLE: u32 = 300;
-/// Random faults are undone by timers of at most this length, which would undo a sustained fault too.
+/// The longest delay of the timers that undo random faults. Sustained faults start only after this delay, because a
+/// pending timer would undo them too.
 const UNDO_DELAY_MAX: Duration = Duration::from_secs(4);
-/// How long a fault lasts at least. Some faults take several election timeouts to cause a stall.
+/// The range from which a sustained fault's minimum duration is drawn. Some faults take several election timeouts to
+/// cause a stall.
 const DURATION_MIN: RangeInclusive<Duration> = Duration::from_secs(2)..=Duration::from_secs(5);
-/// Sync times of a slow disk. The longest exceeds the bound for direct clients, so the cluster cannot simply wait for it.
+/// The possible sync latencies of a slow disk. The longest exceeds the stall that the availability check allows for
+/// direct clients, so the cluster cannot simply wait for the disk.
 const SYNC_TIMES: [Duration; 3] = [Duration::from_millis(400), Duration::from_secs(2), SYNC_TIME_MAX];
 const SYNC_TIME_MAX: Duration = Duration::from_secs(12);
 
 struct SustainedFault {
     description: String,
-    /// The node that is no longer healthy. The network tracks faulty links itself.
+    /// The node that the fault makes unhealthy, if any. Faulty links are tracked by the simulated network instead.
     impaired_node: Option<NodeId>,
 }
 
@@ -73,14 +77,15 @@ impl SustainedFault {
     }
 }
 
-/// The faults of one availability window, each with its number in the schedule and its own random sequence.
+/// The sustained faults to inject for one availability check. Each fault has a schedule number and its own random
+/// stream.
 pub(in crate::sim) struct WindowPlan {
     faults: Vec<(usize, (SimFault, Injector), SeededRng)>,
     duration_min: Duration,
 }
 
 impl WindowPlan {
-    /// Draws the availability windows of a seed.
+    /// Draws one plan of sustained faults for each availability check of a seed.
     pub(in crate::sim) fn draw(options: &SimulationOptions) -> Vec<Self> {
         if options.impairments {
             return Vec::new();
@@ -101,8 +106,8 @@ impl WindowPlan {
 }
 
 impl SimNemesis {
-    /// Injects the faults of a window, checks availability, and repairs everything. The random faults ended at
-    /// `faults_ended_at`.
+    /// Injects the sustained faults in `plan`, checks availability, and undoes the faults. `faults_ended_at` is the
+    /// virtual time at which the earlier random faults ended.
     pub(in crate::sim) async fn run_sustained_faults(
         &self,
         plan: WindowPlan,
@@ -133,8 +138,8 @@ impl SimNemesis {
         self.repair_all().await;
     }
 
-    /// Waits until the random faults, which ended at `faults_ended_at`, have no more effect. Returns the market for the
-    /// next window.
+    /// Corrects the clocks and waits until the earlier random faults have no remaining effect. Returns a copy of
+    /// `market` whose clock is not behind log time.
     pub(super) async fn await_end_of_faults(
         &self,
         faults_ended_at: Duration,
@@ -146,7 +151,8 @@ impl SimNemesis {
         market.clone().with_clock(Arc::new(self.client_clock()))
     }
 
-    /// Waits until all logs are equally durable. A slow sync that is in flight outlasts the repair of its disk.
+    /// Waits until every node's durable log has caught up with the longest, because a slow sync can still be in flight
+    /// after its disk is repaired.
     async fn await_syncs(&self) {
         let log_ends = || self.cluster.nodes().into_iter().map(|id| self.cluster.disk(id).log_end());
         let (target, deadline) = (log_ends().max(), Instant::now() + SYNC_TIME_MAX);
@@ -155,7 +161,8 @@ impl SimNemesis {
         }
     }
 
-    /// A clock that follows log time. Log time cannot go back, so it stands still until the corrected clocks have caught up with it.
+    /// Returns a client clock that is never behind the current log time. Log time never decreases, so it may be ahead
+    /// of the corrected node clocks.
     fn client_clock(&self) -> NodeClock {
         let log_time = self.cluster.replicas().iter().map(|(_, it)| it.state().head().log_time.unix_millis()).max();
         NodeClock::exact(&self.world).not_before(log_time.unwrap_or_default())
@@ -176,7 +183,7 @@ impl SimNemesis {
         has_connected_majority(voters.len(), &healthy, &reaches)
     }
 
-    /// Whether a node's own certificate is not enough for a bundle.
+    /// Whether a bundle needs a validator's certificate in addition to the node's own.
     fn needs_validators(&self) -> bool {
         self.cluster.replicas().iter().any(|(_, replica)| replica.state().configuration().validators.required > 1)
     }
@@ -208,7 +215,8 @@ impl SimNemesis {
         self.isolate(&[id]).then(|| SustainedFault::on_node(id, "is isolated in one or both directions"))
     }
 
-    /// Cuts a minority off from the other nodes, except for this many bridges. Clients reach all nodes.
+    /// Partitions a minority of the nodes from the rest, leaving `bridges` nodes connected to both sides. Clients can
+    /// still reach every node.
     fn keep_partitioned(&self, bridges: usize) -> Option<SustainedFault> {
         let first = self.leader_or_random_node()?;
         let mut nodes = self.cluster.nodes();

@@ -1,5 +1,5 @@
-//! The true identity of the process behind each address, which nodes have to infer from message envelopes. A node must
-//! not execute a call that this model forbids.
+//! Tracks the true identity of the process at each address, to check that no node executes a call that it should
+//! refuse. The nodes themselves can identify a caller only from its message envelope.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,17 +13,17 @@ use crate::sim::disk::SimDisk;
 /// The true identity of a node process.
 #[derive(Debug, Clone)]
 pub(in crate::sim) struct NodeIdentity {
-    /// 0 for the cluster under test; each other cluster has a number of its own.
+    /// The id of the cluster to which the node belongs. The cluster under test has id 0.
     pub(in crate::sim) cluster: u64,
     pub(in crate::sim) node: NodeId,
-    /// The members that have evidence that this process is not a legitimate member.
+    /// If this process is not a legitimate member, the cluster members that are able to detect that.
     pub(in crate::sim) informed_members: Option<InformedMembers>,
     /// The process's disk, if it started empty long after the cluster was formed.
     pub(in crate::sim) initially_empty_disk: Option<SimDisk>,
 }
 
 impl NodeIdentity {
-    /// A node of the cluster under test.
+    /// Returns the identity of a legitimate member of the cluster under test.
     pub(in crate::sim) const fn member(node: NodeId) -> Self {
         Self { cluster: 0, node, informed_members: None, initially_empty_disk: None }
     }
@@ -33,8 +33,8 @@ impl NodeIdentity {
     }
 }
 
-/// A predicate for the addresses of members that have evidence that a process is not a legitimate member. The set
-/// changes as members apply entries and crash.
+/// A predicate that selects, by address, the cluster members that can detect an illegitimate node. Its result changes
+/// as members apply entries and crash.
 #[derive(Clone)]
 pub(in crate::sim) struct InformedMembers(pub(in crate::sim) Arc<dyn Fn(&Address) -> bool + Send + Sync>);
 
@@ -53,8 +53,8 @@ impl fmt::Debug for InformedMembers {
 /// Describes the violation that would occur if `receiver` executed `call`, or returns `None` if the call is allowed.
 pub(super) fn describe_if_forbidden(call: &SimCall, receiver: Option<&NodeIdentity>) -> Option<String> {
     let ((sender, target_node), receiver) = (call.caller_and_target.as_ref()?, receiver?);
-    // The handshake and the query for governors are public. These requests have no envelope, and their responses
-    // identify the ledger.
+    // Allow the handshake and the query for governors from any sender, because they are public. These requests have no
+    // envelope, and their responses identify the ledger.
     if call.method == Method::Status && (call.body.is_empty() || call.body == node::GOVERNED_QUERY) {
         return None;
     }

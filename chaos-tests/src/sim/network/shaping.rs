@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::SimNetwork;
 use crate::impairments::{Flow, FlowDirection, FlowProperties, Impairments};
 
-/// The messages of one connection share its bandwidth in pieces of this size, as HTTP/2 frames do.
+/// The size of the frames into which messages are split, so that they share a connection's bandwidth as in HTTP/2.
 const PIECE_BYTES: usize = 4_096;
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -34,7 +34,8 @@ impl SimNetwork {
         self.state().link_activities.entry(node).or_default().clone()
     }
 
-    /// One direction of a connection between two addresses.
+    /// Returns a handle that applies the current impairments to one direction of the connection from `opener` to
+    /// `acceptor`.
     pub(super) fn shaped_flow(
         &self,
         [opener, acceptor]: [&Address; 2],
@@ -49,7 +50,7 @@ impl SimNetwork {
 
 pub(super) struct ShapedFlow<'a> {
     network: &'a SimNetwork,
-    /// `None` unless both ends are nodes of an impaired cluster.
+    /// The flow whose impairments apply, or `None` if either end is not a node of an impaired cluster.
     flow: Option<Flow>,
 }
 
@@ -72,8 +73,8 @@ impl ShapedFlow<'_> {
         is_sent
     }
 
-    /// Waits for the bandwidth that a message needs. `on_progress` is called periodically, and returns whether the sender
-    /// still wants to send the rest. Returns whether everything was sent.
+    /// Waits for as long as sending `bytes` takes at the flow's bandwidth. Calls `on_progress` periodically, and stops
+    /// early if it returns false. Returns whether the whole message was sent.
     pub(super) async fn transmit(&self, mut bytes: usize, on_progress: impl Fn() -> bool) -> bool {
         let mut report_due = Instant::now() + REPORT_INTERVAL;
         while let Some(flow) = self.flow.filter(|_| bytes > 0 && self.properties().bytes_per_second.is_some()) {
@@ -85,7 +86,8 @@ impl ShapedFlow<'_> {
                 *busy_until = Instant::now().max(*busy_until) + time;
                 *busy_until
             };
-            // the pieces of other messages are progress too, because the production transport observes whole connections
+            // Report progress even while other messages are using the connection, because the production transport
+            // measures progress per connection.
             while report_due < sent {
                 sleep_until(report_due).await;
                 report_due += REPORT_INTERVAL;

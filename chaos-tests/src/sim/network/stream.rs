@@ -1,5 +1,5 @@
-//! Streams: each direction keeps its order. A lost message arrives late and delays those behind it. A link that stays cut
-//! breaks the stream for both sides.
+//! Simulated bidirectional streams, which deliver messages in order. A lost message is retransmitted, which also delays
+//! later messages. A link that stays cut breaks the stream for both sides.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,9 +17,9 @@ use super::{SimListener, SimNetwork};
 use crate::impairments::FlowDirection;
 use crate::sim::world::TraceEvent;
 
-/// Messages that one end can send before the network accepts them.
+/// The maximum number of messages that each end of a stream can buffer for sending.
 const BUFFERED_MAX: usize = 64;
-/// Messages in flight in one direction.
+/// The maximum number of messages in flight in one direction of a stream.
 const IN_FLIGHT_MAX: usize = 64;
 /// Extra delay of a message that is lost and sent again.
 const RETRANSMISSION_DELAY: Duration = Duration::from_millis(200);
@@ -106,7 +106,8 @@ impl StreamDirection {
         };
         if !is_intact {
             self.connection.sever();
-            // if there is no room for the error, the end of the stream has the same meaning
+            // Drop the error if the channel is full, because closing the channel also tells the receiver that the
+            // stream broke.
             drop(self.destination.try_send(Err(CallError::Lost("the stream broke".to_owned()))));
         }
     }

@@ -20,7 +20,7 @@ use crate::sim::disk::SimDisk;
 use crate::sim::foreign_nodes::{ForeignNode, ForeignNodeOptions};
 use crate::sim::network::NodeIdentity;
 
-/// A wait that is longer than a few syncs of a healthy disk.
+/// How long to wait for a node's recent writes to become durable. It covers several syncs of a healthy disk.
 const SYNC_WAIT: Duration = Duration::from_millis(20);
 
 impl Operator {
@@ -57,12 +57,13 @@ impl Operator {
         self.restart(id, 0..=0).await
     }
 
-    /// Forms a second three-node ledger that reuses this cluster's node ids. One of its members is listed at the
-    /// address of our node with the same id, and another moves to the address of our node with its id.
+    /// Forms a second three-node ledger that reuses the node ids of the cluster under test. Two of its members also use
+    /// the addresses of the same-id nodes in that cluster: one from the start, and one after a move.
     pub(in crate::sim) async fn run_second_ledger(self) -> Option<()> {
         let (absent, moving) = (self.random_node()?, self.random_node()?);
         let founder = (1..).find(|id| ![absent, moving].contains(id)).filter(|_| absent != moving)?;
-        // Two ledgers with the same name are only guaranteed to stay apart if one of them has an incarnation.
+        // Reuse the cluster's name only if all of its nodes have an incarnation id, because ledgers with the same name
+        // cannot otherwise be reliably distinguished.
         let nodes = self.cluster.nodes();
         let has_registry =
             |id: &NodeId| self.cluster.replica(*id).is_some_and(|(_, it)| it.state().registry().is_some());
@@ -87,7 +88,8 @@ impl Operator {
             (foreign_nodes.start(first).await?.ok()?, foreign_nodes.start(second.clone()).await?.ok()?);
         self.world.count_fault("a second ledger");
         let is_formed = form_cluster(&first, members).await.is_some() && before.replica.state().registry().is_some();
-        // until its incarnation and the keys are on its disk, a node cannot tell its cluster from another of that name
+        // Wait until the incarnation and the node keys are durable. Without them, the restarted node could not
+        // distinguish its cluster from another with the same name.
         sleep(SYNC_WAIT).await;
         foreign_nodes.stop(&before);
         if is_formed && self.cluster.nodes().contains(&moving) {
@@ -102,7 +104,7 @@ impl Operator {
         Some(())
     }
 
-    /// The options of a node with a key of its own.
+    /// Returns the replica options for a node of another cluster, with a newly generated key.
     pub(super) fn foreign_options(&self, foreign_id: NodeId, address: Address) -> ReplicaOptions {
         let mut options = self.options_at(1, address);
         options.sequencer.id = foreign_id;
@@ -122,7 +124,8 @@ impl Operator {
     }
 }
 
-/// Forms a cluster with the newest protocol, and with a setting that must not spread to the cluster under test.
+/// Forms a second cluster on the newest protocol version, and sets a distinctive retention period that must not spread
+/// to the cluster under test.
 async fn form_cluster(founder: &ForeignNode, members: BTreeMap<NodeId, Address>) -> Option<()> {
     let replica = founder.replica.clone();
     let forming = founder.group.spawn(async move {

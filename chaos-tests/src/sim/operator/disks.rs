@@ -1,8 +1,8 @@
 //! Operator mistakes that start a node on the wrong disk: an empty disk, an old copy or a clone.
 //!
-//! Such a node is connected only to the members that can detect the mistake. The model of that ability is deliberately
-//! conservative. A member can detect it if its registry has a later start or acknowledgement, if it received a later
-//! acknowledgement as the leader, or if it can reach the real member.
+//! A node on a wrong disk is connected only to the members that are certain to detect the mistake. A member qualifies
+//! if its node registry records a later start or acknowledgement for that node, if it received a later acknowledgement
+//! as the leader, or if it can reach the real node.
 
 use std::time::Duration;
 
@@ -26,9 +26,9 @@ const UNUSED_NODE_ID: NodeId = 50;
 struct DiskCopy {
     id: NodeId,
     disk: SimDisk,
-    /// The copy has no log entry at or after this index.
+    /// The index after the last log entry that the disk copy contains.
     log_end: u64,
-    /// The number of the member's last start that the copy contains.
+    /// The sequence number of the node's latest start at the time when its disk was copied.
     start_number: u64,
 }
 
@@ -51,7 +51,8 @@ fn disk_record(member: &Replica, id: NodeId) -> Option<DiskRecord> {
 impl Operator {
     /// Stops a member, and starts an empty node at its address.
     pub(in crate::sim) async fn start_empty_node(self) -> Option<()> {
-        // Without a leader and without `--members`, the first message that the empty node receives is a vote request.
+        // Sometimes replace the leader. If the empty node also has no `--members` list, the first message that it
+        // receives is then a vote request.
         let leader = self.cluster.leaders().pop().filter(|_| self.rng.chance(500));
         let id = leader.or_else(|| self.random_node())?;
         let mut replica = self.options_at(id, self.cluster.address(id));
@@ -113,7 +114,8 @@ impl Operator {
         self.run_copy(copy, address, informed_members).await
     }
 
-    /// Copies the disk of a running member whose start is registered.
+    /// Copies the disk of a random running member. Returns `None` if the member's latest start is not yet in the node
+    /// registry.
     fn copy_member_disk(&self) -> Option<DiskCopy> {
         let id = self.random_node()?;
         let (_, member) = self.cluster.replica(id)?;

@@ -18,7 +18,7 @@ use crate::sim::governors::{ABSENT_NODE, prepare_change};
 
 /// Time between two changes, in milliseconds.
 const PAUSE_MILLIS: RangeInclusive<u64> = 100..=1_500;
-/// How long the last changes may take, when no fault is active.
+/// The timeout for the governors' final settings changes, which are made after all faults have ended.
 const FINAL_CHANGES_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Operator {
@@ -92,7 +92,8 @@ impl Operator {
         self.cluster.sign_and_submit(empty_change).await
     }
 
-    /// Checks that the ledger can be governed when faults are over, and that its members then are exactly the signed voters.
+    /// Checks that the governors can change the settings after all faults have ended, and that the cluster's members
+    /// are exactly the voters that they approved.
     pub(in crate::sim) async fn check_final_voters(self) {
         let final_voters = async {
             while self.cluster.appoint_governors().await.is_none() {

@@ -27,7 +27,7 @@ impl Operator {
         self.check_members_registered().await;
         self.check_removed_node_exits().await;
         self.check_restored_ledger_serves().await;
-        // A run with an attacker ends with the attacker's own final attempts instead.
+        // Skip the divergence check in a run with stolen keys, which ends with the attacker's final attempts instead.
         if self.rng.chance(DIVERGED_PER_MILLE) && self.cluster.stolen_keys().is_empty() {
             self.diverge_replica().await;
         }
@@ -52,7 +52,8 @@ impl Operator {
         options.replica.peers.configured_members =
             self.cluster.nodes().into_iter().map(|id| (id, self.cluster.address(id))).collect();
         let foreign_node = self.cluster.foreign_nodes().start(options).await?.ok()?;
-        // A node that had not stored its first entry knows no members that could inform it of its removal.
+        // Wait until the node learns of its removal. A node that never stored a log entry is exempt, because it knows
+        // no members that could inform it.
         let knows_of_removal = eventually(|| {
             let members = foreign_node.replica.sequencer().status().members;
             let others = members.voters.keys().filter(|voter| **voter != id);
@@ -62,7 +63,8 @@ impl Operator {
                 is_recognised && self.cluster.nodes().contains(voter)
             };
             let has_majority = others.clone().filter(can_confirm).count() * 2 > others.count();
-            // Unless the node recognises a majority of the voters by incarnation or key, it can only log a warning.
+            // Accept a warning instead of an exit if the node cannot authenticate a majority of the voters by
+            // incarnation or key.
             let warns = !has_majority && foreign_node.replica.peers().warnings().concat().contains("was removed");
             foreign_node.replica.is_removed() || warns || members.voters.is_empty()
         });
@@ -74,13 +76,13 @@ impl Operator {
         self.cluster.foreign_nodes().stop(&foreign_node).then_some(())
     }
 
-    /// Applies a batch that is not in the log to one replica, as foreign tables would, and checks that the replica
-    /// stops.
+    /// Makes one replica diverge by applying a batch that is not in the log, as if its tables came from another ledger.
+    /// Checks that the replica stops.
     async fn diverge_replica(&self) -> Option<()> {
         let id = self.random_node()?;
         let (_, member) = self.cluster.replica(id)?;
         member.state().registry()?;
-        // Wait for every round of head comparison to finish.
+        // Wait until the nodes have finished comparing their current heads.
         sleep(Duration::from_secs(1)).await;
         let change = match self.cluster.governors() {
             Some(governors) => governors.sign(prepare_change(&member.state().governance([]))).carrier(),

@@ -26,13 +26,15 @@ use crate::sim::network::NodeIdentity;
 use crate::sim::unknown_peer::{passing_statement, single_transaction_bundle};
 use crate::workload::WorkloadMarket;
 
-/// How long a restored ledger may take to serve, when no fault is active. Validators have to find it first.
+/// How long a restored ledger may take to start sequencing transactions when no fault is active. It includes the time
+/// for validators to discover the restored node.
 const SERVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The validity period of transactions for a restored ledger. It is shorter than the minimum history retention period.
 const TRANSACTION_VALIDITY: Duration = Duration::from_secs(5);
 
 impl Operator {
-    /// Restores a ledger with governors at a free address, and checks that it serves once they have approved that.
+    /// Restores a governed ledger at an unused address, and checks that it sequences transactions once the governors
+    /// have approved the restore.
     pub(super) async fn check_restored_ledger_serves(&self) -> Option<()> {
         self.cluster.governors()?;
         let (disk, log, state) = self.cluster.copy_state(self.random_node()?).await?;
@@ -110,7 +112,8 @@ impl Operator {
         self.sequence_certified_bundle(foreign_node).await;
         let mut singly_signed = restore_approval(foreign_node).unsigned();
         singly_signed.sign(governors.keys.first()?);
-        // a change that was signed for the old cluster, perhaps in this very epoch
+        // Submit two changes that must be refused: one signed for the old cluster, possibly in the same epoch, and an
+        // approval with too few signatures.
         for signed in governors.random_signed_change().into_iter().chain([singly_signed]) {
             submit_change(foreign_node, api, signed).await;
         }
@@ -151,7 +154,7 @@ impl Operator {
     }
 }
 
-/// The change that lets the restored node continue the ledger alone.
+/// Builds the governed change that approves a restore, by making the restored node a validator and the only voter.
 fn restore_approval(ForeignNode { replica, .. }: &ForeignNode) -> GovernedChange {
     let mut change = prepare_change(&replica.state().governance([]));
     change.after.voters = BTreeMap::from([(replica.id(), replica.party())]);

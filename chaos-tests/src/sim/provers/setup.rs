@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use super::{ATTESTATION_INTERVAL, ProverHost, Provers, ProversInner};
 use crate::sim::cluster::{ProverKey, SimCluster};
 
-/// The settings of a prover's next start.
+/// The settings with which a simulated prover will next start.
 #[derive(Debug, Clone)]
 pub struct ProverSetup {
     /// The prover's key, directory and flags.
@@ -32,12 +32,14 @@ impl ProverSetup {
     pub(super) fn new(cluster: &SimCluster, prover: &ProverKey, directory: PathBuf) -> Self {
         let mut options = AttesterOptions::new(cluster.identity().cluster, prover.key.clone(), directory);
         options.interval = ATTESTATION_INTERVAL;
-        // The workers are real threads, whose timing must not affect the trace.
+        // Vary the number of workers between provers. The workers are real threads, and their timing must not affect
+        // the trace.
         options.workers = options.workers.saturating_add(usize::from(options.key.party().as_bytes()[0] % 2));
         Self { options, has_peers: false, archive: None, disks_replaced: 0 }
     }
 
-    /// Gives the prover an empty directory, and this checkpoint as its `--replay-copy`.
+    /// Gives the prover an empty data directory. If `checkpoint` is set, the prover starts from that file, as with
+    /// `--replay-copy`.
     ///
     /// # Panics
     /// If the checkpoint cannot be copied.

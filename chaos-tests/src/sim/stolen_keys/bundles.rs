@@ -37,10 +37,11 @@ impl Attacker {
                 let other = set.keys.iter().find(|key| **key != attacker_certificate.validator)?;
                 vec![Certificate { validator: *other, ..attacker_certificate }]
             }
-            // An honest certificate that rejects the transaction, either unchanged or altered to approve it.
+            // Add an honest validator's certificate that rejects the forged transaction, either unchanged or altered to
+            // approve it.
             3 => vec![self.honest_certificate(&bundle, &set).await?],
             4 => vec![Certificate { attested: claim, ..self.honest_certificate(&bundle, &set).await? }],
-            // An honest certificate that approves the same transaction with its genuine signatures.
+            // Add an honest validator's certificate for the correctly signed version of the transaction.
             5 => vec![self.honest_certificate(&single_transaction_bundle(&genuine, stamp)?.0, &set).await?],
             _ => Vec::new(),
         };

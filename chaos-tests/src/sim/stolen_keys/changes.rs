@@ -1,4 +1,5 @@
-//! Changes of the settings that the governors have not signed, or not for this ledger, incarnation and epoch.
+//! The attacker's attempts to change the settings without valid governor signatures for this ledger, incarnation and
+//! epoch.
 
 use std::time::Duration;
 
@@ -58,8 +59,8 @@ impl Attacker {
         change.before.has_governors().then_some(change)
     }
 
-    /// Signs a takeover with all of the attacker's keys, and tries a random way to compensate for the missing governor
-    /// signatures.
+    /// Submits a settings change that would let the attacker certify bundles alone. The change is signed with all of
+    /// the attacker's keys, and a random trick tries to make up for the missing governor signatures.
     pub(super) async fn forge_change(&self) -> Option<()> {
         let mut change = self.takeover_change()?;
         let (governors, attacker_quorum) = (change.before.governors.clone(), Quorum::new(1, [self.own_key.party()]));
@@ -100,7 +101,8 @@ impl Attacker {
         Some(())
     }
 
-    /// Builds a takeover for the current epoch of another ledger or incarnation with the same settings.
+    /// Builds a change that would let the attacker certify bundles alone, but addressed to another ledger or
+    /// incarnation with the same epoch and settings.
     fn takeover_for_other_ledger(&self) -> Option<GovernedChange> {
         let mut change = self.takeover_change()?;
         match self.rng.between(0..=3) {

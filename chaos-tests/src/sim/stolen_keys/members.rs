@@ -1,5 +1,5 @@
-//! The attacker's membership changes. As an operator, the attacker must never cause a replica to stop. As the leader it
-//! can, but no replica may apply its membership change.
+//! The attacker's attempts to change the cluster membership. With an operator's certificate, the attacker must not be
+//! able to stop any replica. As the leader it may stop replicas, but no honest replica may apply its change.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use super::{Attacker, STOLEN_NODE};
 use crate::sim::governors::ABSENT_NODE;
 
-/// Longer than a change takes to reach every replica, when no fault is active.
+/// An upper bound on the time that a membership change takes to reach every replica when no fault is active.
 const PROPAGATION_TIME: Duration = Duration::from_millis(500);
 
 impl Attacker {
@@ -56,8 +56,8 @@ impl Attacker {
         Some(())
     }
 
-    /// Promotes a learner that responds slowly. Meanwhile another node briefly becomes the leader and sequences the
-    /// learner's withdrawal.
+    /// Races a slow learner's promotion against the governors' withdrawal of its admission. Another node briefly
+    /// becomes the leader to sequence the withdrawal.
     pub(super) async fn promote_during_withdrawal(&self) -> Option<()> {
         let cluster = &self.cluster;
         let voters = cluster.nodes();
@@ -85,7 +85,8 @@ impl Attacker {
         Some(())
     }
 
-    /// Makes the stolen node the leader, unless it was replaced.
+    /// Transfers leadership to the compromised node and returns its replica, or `None` if that node is no longer
+    /// running.
     pub(super) async fn take_leadership(&self) -> Option<Replica> {
         while self.cluster.leaders() != [STOLEN_NODE] {
             self.cluster.replica(STOLEN_NODE)?;
@@ -113,8 +114,8 @@ impl Attacker {
             }
         });
         drop(timeout(PROPAGATION_TIME, proposal).await);
-        // The compromised node runs the unmodified binary, and may stop before the others learn of the commit. They
-        // then have to elect a leader first.
+        // Wait long enough for an election. The compromised node runs the unmodified binary, so it may stop before the
+        // other nodes learn of the commit.
         sleep(4 * PROPAGATION_TIME).await;
         self.check_honest_replicas(&replicas);
         self.cluster.start_all().await;

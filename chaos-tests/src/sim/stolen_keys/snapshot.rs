@@ -14,15 +14,17 @@ use crate::check::Property;
 use crate::sim::clock::NodeClock;
 use crate::sim::unknown_peer::{passing_statement, single_transaction_bundle};
 
-/// The size in bytes of an entry that only fills the log. `FILLER_PAUSE` is the time between two such entries.
+/// The size in bytes of each no-op entry that the attacker appends to force log compaction.
 const FILLER_BYTES: usize = 8 * 1024;
 const FILLER_PAUSE: Duration = Duration::from_millis(20);
-/// How long the victim is watched: longer than a snapshot takes to be sent and installed.
+/// How long to watch whether the victim node installs the forged snapshot. This exceeds the time to send and install a
+/// snapshot.
 const WATCH_DURATION: Duration = Duration::from_secs(3);
 const WATCH_PAUSE: Duration = Duration::from_millis(5);
 
 impl Attacker {
-    /// As the leader, compacts the log so that a member that is down needs a snapshot, and then forges its own state.
+    /// Sends a forged snapshot from the compromised leader to a lagging member, and checks that the member does not
+    /// install it.
     pub(super) async fn send_forged_snapshot(&self, leader: Replica) -> Option<()> {
         let victim = self.cluster.nodes().into_iter().rfind(|id| *id != STOLEN_NODE)?;
         self.cluster.crash(victim);
@@ -53,8 +55,8 @@ impl Attacker {
         Some(())
     }
 
-    /// Inserts a forged transaction into the compromised node's state. A real attacker would write the rows directly.
-    /// Applying it with borrowed certificates, which never leave the node, has the same result.
+    /// Inserts a forged transaction into the compromised node's state. To simulate an attacker writing the rows
+    /// directly, this applies the transaction locally with genuine certificates, which never leave the node.
     fn forge_state(&self, leader: &Replica) -> Option<TransactionId> {
         let (state, forged) = (leader.state(), self.with_forged_signatures(&self.market.issue()));
         let head = state.head();

@@ -1,4 +1,4 @@
-//! The application's copy of the balances, and its checks.
+//! Maintains an application's copy of the balances from ledger events, and checks that copy against the ledger.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,18 +15,19 @@ pub(super) struct BalanceMirror {
     /// The event cursor, as text, as a database would store it. `None` until the opening balances are read.
     cursor: Option<String>,
     totals: BTreeMap<Party, i128>,
-    /// The references of the settled events since the opening balances.
+    /// The party and reference of each settlement event received since the opening balances were read.
     settled_references: BTreeSet<(Party, String)>,
     /// The expected balance change for each party and reference.
     pub(super) expected_changes: BTreeMap<(Party, String), i128>,
-    /// The writes that began after the opening balances, and succeeded.
+    /// The party and reference of each successful write that started after the opening balances were read.
     acknowledged_writes: Vec<(Party, String)>,
     pub(super) reset_causes: Vec<ErrorKind>,
     pub(super) findings: CheckResults,
 }
 
 impl BalanceMirror {
-    /// Identifies the current opening balances.
+    /// Returns the number of times that the mirrored balances have been reset, or `None` if the opening balances have
+    /// yet to be read.
     pub(super) fn generation(&self) -> Option<usize> {
         self.cursor.as_ref().map(|_| self.reset_causes.len())
     }
@@ -67,11 +68,12 @@ impl BalanceMirror {
 }
 
 impl Session {
-    /// Brings the mirror up to date and checks it.
+    /// Applies new events to the local copy of the balances, and checks that copy against the ledger.
     pub(super) async fn reconcile(&self) -> Result<(), Error> {
         let result = Box::pin(self.catch_up()).await;
         if let Err(kind @ (ErrorKind::Pruned | ErrorKind::Restored)) = result.as_ref().map_err(Error::kind) {
-            // The error proves that the stored cursor was refused only if the connection still works.
+            // Check that the connection still works before resetting. Otherwise the error does not prove that the
+            // stored cursor was refused.
             self.ledger.cursor().await?;
             let mut mirror = self.firm.mirror.lock();
             (mirror.cursor, mirror.settled_references, mirror.acknowledged_writes) = Default::default();
@@ -96,7 +98,8 @@ impl Session {
                 "the sum of its outputs",
             )
         };
-        // A past balance reads all later batches, so a reader that is far behind could otherwise never catch up.
+        // Check at most two past balances. Each such query reads all later batches, so without a limit a lagging reader
+        // might never catch up.
         let mut interruptions = 0..2;
         'resume: loop {
             let mut events = self.ledger.events(&self.accounts, Some(after))?.until(end.clone());

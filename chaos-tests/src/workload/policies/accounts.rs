@@ -95,7 +95,8 @@ impl Trader {
         }
     }
 
-    /// Pauses, and records a new reference. Returns `None` once the workload is stopping.
+    /// Sleeps for a random think time, and then records and returns a new settlement reference. Returns `None` once the
+    /// workload is stopping.
     async fn next_reference(&self, prefix: &str, count: &mut u64) -> Option<String> {
         self.connection.is_running().then_some(())?;
         sleep(self.connection.rng.duration_between(&THINK_TIME)).await;

@@ -28,8 +28,8 @@ use crate::recording::{RecordingNode, SubmissionJournal};
 use crate::rng::SeededRng;
 use crate::workload::decode_transactions;
 
-/// How long the client waits for a response. `NODE_TIMEOUT_MS` is the slightly shorter timeout that it sends to the
-/// node.
+/// How long the client waits for a response. It slightly exceeds `NODE_TIMEOUT_MS`, the timeout that the client sends
+/// to the node.
 const CALL_TIMEOUT: Duration = Duration::from_millis(1_500);
 const NODE_TIMEOUT_MS: u32 = 1_300;
 const SDK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -40,13 +40,13 @@ const STREAM_DURATION: Duration = Duration::from_secs(8);
 const VALIDITY_MS: u64 = ledger::entry::KEEP_HISTORY_MS_MIN;
 const CREDENTIAL_VALIDITY_MS: u64 = 12 * 3_600_000;
 
-/// The parts that differ between simulated and real clusters.
+/// The settings of the key rotation workload that differ between simulated and real clusters.
 pub(crate) struct PolicyEnvironment {
     /// The SDK's settings, without endpoints.
     pub(crate) ledger: LedgerBuilder,
     pub(crate) nodes: Vec<Arc<dyn LedgerApi>>,
     pub(crate) rng: SeededRng,
-    /// The origin of the times in the history.
+    /// The instant from which all times in the recorded history are measured.
     pub(crate) started_at: Instant,
     /// Whether to use P-256 keys too. Their signatures are randomised, so simulations cannot use them.
     pub(crate) has_p256: bool,
@@ -61,18 +61,19 @@ pub(crate) struct PolicyConnection {
     pub(super) key_ring: KeyRing,
     /// A party that never sets a policy.
     pub(super) counterparty: PartyKeys,
-    /// A spend quorum of every policy so far, and every founding key.
+    /// The keys that the owners have been able to spend with so far: each founding key, and one spend quorum of each
+    /// committed policy.
     pub(super) used_keys: Mutex<Vec<PartyKeys>>,
     pub(super) journal: Arc<PolicyJournal>,
     pub(super) is_stopping: AtomicBool,
     pub(crate) tallies: Mutex<BTreeMap<&'static str, u64>>,
     pub(super) context: Context,
     nodes: Vec<Arc<dyn LedgerApi>>,
-    /// The incarnation for read credentials. `None` if the ledger stays public.
+    /// The cluster's incarnation id, which read credentials must include. `None` if the ledger stays public.
     incarnation: Option<[u8; 16]>,
-    /// The newest batch, log size and log time that a response has shown.
+    /// The highest batch number, log size and log time observed in any response.
     newest_position: Mutex<(u64, Sequence, LogTime)>,
-    /// When each kind of request was last repeated.
+    /// The time of the latest retry, keyed by a description of the request.
     retries: Mutex<BTreeMap<String, Instant>>,
 }
 
@@ -134,7 +135,8 @@ impl PolicyConnection {
         let ledger = ledger.client(|client| nodes.iter().cloned().fold(client, ClientBuilder::node));
         let ledger = ledger.timeout(SDK_TIMEOUT).connect().await?;
         let key_ring = KeyRing::new(rng.fork(), has_p256);
-        // A small id, because owners draw keys until they sort after this party.
+        // Pick a counterparty with a low party id, because `Owner::new` generates keys until its own id sorts after
+        // this id.
         let counterparty = (0..8).map(|_| key_ring.new_party()).fold(key_ring.new_party(), Ord::min);
         let head = ledger.client().position(Consistency::Linearizable).await?;
         let incarnation = match is_private {
@@ -163,7 +165,7 @@ impl PolicyConnection {
         std::mem::take(&mut self.journal.history.lock())
     }
 
-    /// The requests that have been repeated recently.
+    /// Lists up to five recently retried requests, for a failure message.
     pub(crate) fn describe_retries(&self) -> String {
         let retries = self.retries.lock();
         let recent = retries.iter().filter(|(_, at)| at.elapsed() < SDK_TIMEOUT * 3);
@@ -193,7 +195,8 @@ impl PolicyConnection {
         TransactionBuilder::new(Context { valid_until: self.valid_until(), nonce: self.rng.next_u64(), ..self.context })
     }
 
-    /// A new transaction that these parties must sign. Each issues an asset, so the transaction has no inputs to conflict over.
+    /// Builds a transaction body in which each of `signers` issues an asset. It has no inputs, so it cannot conflict
+    /// with other transactions.
     pub(super) fn body(&self, signers: &[Party]) -> Body {
         let mut builder = self.builder();
         for issuer in signers {
@@ -211,28 +214,29 @@ impl PolicyConnection {
         ReceivedTransaction::encode_policy_change(signed.clone(), group, self.valid_until(), self.rng.next_u64()).0
     }
 
-    /// Submits new transactions until one commits, and returns it.
+    /// Submits new issuances signed by `signer` until one commits, and returns that transaction.
     pub(super) async fn commit(&self, signer: &PartyKeys) -> ReceivedTransaction {
         loop {
             let transaction = self.issuance(signer);
             if self.send(vec![transaction.clone()]).await[0].is_some() {
                 return transaction;
             }
-            // A transaction that expired before the retained history gets no outcome, and so no current log time.
+            // Read the policy to learn the current log time. The submission may not have reported it, because a
+            // transaction that expired before the retained history gets no outcome.
             self.read_policy(signer.party, Consistency::Local).await;
             self.back_off("an issuance").await;
         }
     }
 
-    /// Spends and reads once with keys that may have been replaced.
+    /// Attempts reads and one transaction with `signer`'s keys, which a rotation may have replaced.
     pub(super) async fn try_keys(&self, signer: &PartyKeys) {
         self.read_holdings(signer).await;
         self.read_policy(signer.party, Consistency::Local).await;
         self.send(vec![self.issuance(signer)]).await;
     }
 
-    /// Sends transactions in one request, so that they usually share a bundle. Neighbours in an atomic group form one
-    /// submission. Returns the batch of each transaction that is reported as committed.
+    /// Sends transactions in one request, so that they usually share a bundle. Adjacent members of the same atomic
+    /// group form one submission. Returns the batch number of each transaction that is reported as committed.
     pub(super) async fn send(&self, transactions: Vec<ReceivedTransaction>) -> Vec<Option<u64>> {
         let group = |member: &ReceivedTransaction| member.transaction().body.atomic;
         let units: Vec<_> =
@@ -267,7 +271,8 @@ impl PolicyConnection {
         batches
     }
 
-    /// The party's state and the recovery clock, if the read succeeds and the party has a policy.
+    /// Reads the party's policy state, and the ledger clock that times key recoveries, in milliseconds. Returns `None`
+    /// if the read fails or the party has no policy.
     pub(super) async fn read_policy(&self, party: Party, consistency: Consistency) -> Option<(PolicyState, u64)> {
         let size_min =
             if consistency == Consistency::Local { Sequence::default() } else { self.newest_position.lock().1 };
@@ -280,7 +285,8 @@ impl PolicyConnection {
         Some((state?, clock_ms))
     }
 
-    /// Reads a committed change, and a statement about the policy at or just after its log position.
+    /// Reads the party's policy change number `revision`, and then a node's signed statement of the policy at or just
+    /// after that change's log position. Returns `None` on failure.
     pub(super) async fn read_change(&self, party: Party, revision: u64) -> Option<()> {
         let consistency = Some(Consistency::Linearizable.into());
         let request =
@@ -363,7 +369,7 @@ impl PolicyConnection {
         *newest_position = position.max(*newest_position);
     }
 
-    /// Calls one of the nodes that accept a connection.
+    /// Sends `request` to the first reachable node, in random order. Returns `None` on an error or a timeout.
     async fn call<T>(&self, request: impl Fn(&dyn LedgerApi) -> BoxFuture<'static, Result<T, Problem>>) -> Option<T> {
         let mut nodes = self.nodes.clone();
         nodes.sort_by_cached_key(|_| self.rng.next_u64());

@@ -1,4 +1,4 @@
-//! The workload's private keys, which sign anything, valid or not.
+//! Stores the workload's private keys, and signs both valid and invalid requests with them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use seams::sync::Mutex;
 
 use crate::rng::SeededRng;
 
-/// The keys with which a client signs for a party, and the policy that it names.
+/// The keys with which a client signs for a party, and the id of the signing policy under which it signs.
 #[derive(Debug, Clone)]
 pub(super) struct PartyKeys {
     pub(super) party: Party,

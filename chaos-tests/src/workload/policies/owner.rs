@@ -1,4 +1,4 @@
-//! A party that changes its policy, and makes every mistake that the ledger must refuse.
+//! A party that changes its signing policy, and also sends every kind of invalid request that the ledger must refuse.
 //!
 //! No invalid change can become valid later, so a delayed request never alters the policy unexpectedly.
 
@@ -15,7 +15,7 @@ use ledger::{AtomicGroupId, Body, Party};
 use super::connection::PolicyConnection;
 use super::keys::PartyKeys;
 
-/// A sequence of requests that leaves no recovery pending.
+/// A sequence of requests that a policy owner runs as one workload step. No step leaves a key recovery pending.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum OwnerStep {
     InvalidChanges,
@@ -42,10 +42,11 @@ impl OwnerStep {
 }
 
 pub(crate) struct Owner {
-    /// The delay in the policies that the owner creates from now on.
+    /// The key recovery delay of the signing policies that the owner creates from now on.
     pub(crate) recovery_delay: Duration,
     pub(super) party: Party,
-    /// Each policy has three of these spend keys. The party's SDK account holds all of them.
+    /// The pool of keys from which each new policy draws its three spend keys. The party's SDK account has every key in
+    /// the pool.
     pub(super) spend_keys: Quorum,
     connection: Arc<PolicyConnection>,
     state: Option<PolicyState>,
@@ -55,7 +56,8 @@ pub(crate) struct Owner {
 impl Owner {
     pub(crate) fn new(connection: &Arc<PolicyConnection>) -> Self {
         let ring = &connection.key_ring;
-        // Signers are sorted, and the signer without a policy must come first.
+        // Generate a party id that sorts after the counterparty's. Signers are sorted by id, and the signer without a
+        // policy must come first.
         let mut party = ring.new_party();
         while party < connection.counterparty.party {
             party = ring.new_party();
@@ -71,7 +73,7 @@ impl Owner {
         }
     }
 
-    /// Takes a step, after setting the first policy if necessary.
+    /// Runs `step`, after setting the party's first signing policy if it has none.
     pub(crate) async fn run_step(&mut self, step: OwnerStep) {
         if self.state.is_none() {
             self.rotate().await;
@@ -91,7 +93,8 @@ impl Owner {
         }
     }
 
-    /// Sends the rotation in one bundle with transactions under both policies, before and after it.
+    /// Rotates the party's keys. The policy change shares a bundle with transactions that precede and follow it, signed
+    /// under both the old and the new policy.
     pub(crate) async fn rotate(&mut self) {
         let (connection, old, policy) = (Arc::clone(&self.connection), self.spend_signers(), self.next_policy());
         let id = PolicyId::of(&self.party, old.policy, &policy);
@@ -116,7 +119,7 @@ impl Owner {
         self.commit(self.sign(action, &self.recovery_quorum())).await;
     }
 
-    /// Tries once to complete the last recovery.
+    /// Submits one request to complete the most recently started key recovery.
     pub(crate) async fn try_completion(&self) {
         self.connection.send(vec![self.connection.policy_change_transaction(&self.recovery_completion())]).await;
     }
@@ -135,7 +138,8 @@ impl Owner {
         self.connection.try_keys(&PartyKeys::founding(self.party)).await;
     }
 
-    /// Vetoes a recovery, replays it, and tries to complete it after its delay.
+    /// Starts and vetoes a key recovery, resubmits both changes, and tries to complete the vetoed recovery after its
+    /// delay.
     async fn veto(&mut self) {
         let connection = Arc::clone(&self.connection);
         self.start_recovery().await;
@@ -223,7 +227,8 @@ impl Owner {
         connection.send(copies).await;
     }
 
-    /// Rotates after signing a transaction and an atomic group with a counterparty, and then signs both again.
+    /// Rotates the party's keys, and then submits a transaction and an atomic group co-signed with the counterparty,
+    /// first with the old keys and then with the new keys.
     async fn co_sign(&mut self) {
         let (connection, old) = (Arc::clone(&self.connection), self.spend_signers());
         let (ring, other) = (&connection.key_ring, &connection.counterparty);
@@ -258,7 +263,7 @@ impl Owner {
         }
     }
 
-    /// Relays a change until a read shows that it has committed.
+    /// Resubmits a policy change until a linearizable read shows that it has committed.
     async fn commit(&mut self, change: SignedPolicyChange) {
         let connection = &self.connection;
         self.state = loop {
@@ -274,7 +279,8 @@ impl Owner {
         self.committed_changes.push(change);
     }
 
-    /// Signs with just enough keys of `quorum`, and with those that must sign for the new policy.
+    /// Signs a policy change with just enough keys of `quorum`. If `action` contains a new policy, its added keys and
+    /// its admin quorum also sign.
     fn sign(&self, action: PolicyAction, quorum: &Quorum) -> SignedPolicyChange {
         let ring = &self.connection.key_ring;
         let mut keys = ring.choose_signers(quorum);

@@ -14,7 +14,7 @@ use crate::rng::SeededRng;
 const FAULT_INTERVAL: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_millis(1_000);
 /// How long a process is paused. The upper end exceeds the timeout of a call.
 const PAUSE: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(4);
-/// How long a fault waits for a write to interrupt.
+/// How long to wait for the target process to have a write in flight before the fault is injected anyway.
 const WRITE_WAIT: Duration = Duration::from_secs(1);
 
 /// A fault of an application process.

@@ -21,7 +21,7 @@ use crate::rng::SeededRng;
 
 /// The timeout of the SDK's calls. Many faults last longer, so that outcomes are often unknown.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// The hosts that normally run a process.
+/// The indexes of the hosts that normally run an application process.
 pub(super) const HOSTS: [usize; 2] = [0, 1];
 /// The host on which a duplicate process runs.
 pub(crate) const SPARE_HOST: usize = 2;
@@ -29,9 +29,9 @@ pub(crate) const SPARE_HOST: usize = 2;
 const FAILOVER_DELAY: RangeInclusive<Duration> = Duration::from_millis(500)..=Duration::from_secs(5);
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Runs drivers, either in the simulator or as real processes.
+/// Runs SDK drivers (applications that make SDK calls on request), either in the simulator or as real processes.
 pub(crate) trait DriverEnvironment: Send + Sync {
-    /// Starts a driver on a host.
+    /// Starts an SDK driver process on `host`.
     fn spawn(&self, host: usize) -> anyhow::Result<Box<dyn RunningDriver>>;
 
     /// The request that connects a driver to the cluster.
@@ -76,7 +76,8 @@ pub(super) struct ClientPool {
 }
 
 impl ClientProcess {
-    /// Repeats a request that is not part of the history until it succeeds.
+    /// Sends a setup request, and retries it until it succeeds or definitely fails. The request is not recorded in the
+    /// history.
     pub(super) async fn set_up(&self, request: Value) -> anyhow::Result<Value> {
         loop {
             let failure = match self.driver.call(request.clone()).await? {
@@ -212,7 +213,7 @@ impl ClientPool {
         self.environment.trace(call);
     }
 
-    /// Describes the calls that are open and the last writes that returned, to show why the applications have not finished.
+    /// Describes the calls in flight and the last completed writes, to show why the applications have not finished.
     pub(super) fn describe_activity(&self) -> String {
         const LISTED_MAX: usize = 4;
         let open: Vec<usize> =

@@ -83,7 +83,7 @@ impl Scenarios {
         loop {
             let last = self.payment(party, &self.merchant, CASH, 1);
             if !matches!(self.pool.call_until_definite(&last).await, SdkResult::Settlement(_)) {
-                // the checker reports this result
+                // Give up if the payment failed. The history checker reports that failure.
                 return;
             }
             while let Some(references) = self.read_events(party, &mut cursor).await {
@@ -113,7 +113,8 @@ impl Scenarios {
         join(self.write_after_delay(first), self.write_after_delay(second)).await;
     }
 
-    /// Spends more than the party receives, so that some payments fail and the repeats of the others find no funds.
+    /// Tries to pay more than the party's balance, so that some payments fail and successful payments are repeated when
+    /// no funds are left.
     async fn exhaust_funds(&self, party: &str) {
         let quantity = self.quantity();
         self.write(self.issue(party, GOLD, 3 * quantity)).await;

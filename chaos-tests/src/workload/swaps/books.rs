@@ -17,8 +17,8 @@ pub(super) struct SwapBooks {
     agreed_terms: BTreeSet<TermsId>,
     references: BTreeSet<(TermsId, Party, SettlementReference)>,
     settled_swaps: Vec<(TermsId, TransactionId)>,
-    /// The swaps that were reported as failed, with their errors. The transaction id is present if only one transaction
-    /// could settle the swap. Otherwise the terms were requested only once.
+    /// The swaps that were reported as failed, with their errors. The transaction id identifies the failed attempt. It
+    /// is `None` for swaps within one process, whose terms are submitted only once.
     failed_swaps: Vec<(TermsId, Option<TransactionId>, String)>,
 }
 

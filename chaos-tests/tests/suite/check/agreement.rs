@@ -135,8 +135,8 @@ fn with_overlapping_calls(operations: &[Operation], rng: &SeededRng) -> Vec<Oper
     stretched
 }
 
-/// Whether the log explains the responses of one register's clients. Violations caused by other transactions, which are
-/// in the log but not in this history, are ignored.
+/// Returns whether the responses in one register's history are consistent with the log. Ignores violations caused by
+/// transactions that are in the log but not in this history.
 fn log_explains(run: &RecordedRun, operations: &[Operation]) -> bool {
     let findings = order::check(&run.batches, operations, &Limits::V1);
     findings.violations().iter().all(|violation| violation.property == Property::Authority)
@@ -148,7 +148,7 @@ fn is_linearizable(operations: &[Operation], register: Party) -> bool {
     findings.check_count(Property::Registers) > 0 && findings.violations().is_empty()
 }
 
-/// The operations on this register.
+/// Returns the operations of `run` that read or write `register`.
 fn register_operations(run: &RecordedRun, register: Party) -> Vec<Operation> {
     let only = BTreeSet::from([register]);
     let uses_register =

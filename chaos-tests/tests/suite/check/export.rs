@@ -1,4 +1,4 @@
-//! Exported histories contain what was recorded, in the formats of other checkers.
+//! Tests that recorded histories are exported faithfully in the formats of external checkers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -122,7 +122,7 @@ impl Edn {
         keyword
     }
 
-    /// The key and the value of an independent tuple.
+    /// Returns the key and the value of a `[key value]` vector, as used by `jepsen.independent`.
     fn tuple(&self) -> (&str, &Self) {
         let Self::Vector(items) = self else { panic!("{self:?} is no tuple") };
         let [Self::Text(key), value] = items.as_slice() else { panic!("{self:?} is no tuple") };

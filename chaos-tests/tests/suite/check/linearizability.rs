@@ -59,7 +59,8 @@ fn random_history(seed: u64, calls: u64, clients: u64) -> Vec<CallInterval<Regis
         .collect()
 }
 
-/// Whether this order explains the history, by the rules of the linear check.
+/// Returns whether `order` is a valid linearization of `history`: it respects real time and register semantics, and
+/// omits only calls without a response.
 fn explains(history: &[CallInterval<RegisterCall>], order: &[usize]) -> bool {
     let mut state = Register.initial_state();
     let mut latest = Duration::ZERO;

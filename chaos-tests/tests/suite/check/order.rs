@@ -1,4 +1,4 @@
-//! The total-order check finds every kind of error, and none in a correct history.
+//! Tests that the total-order check detects every kind of injected error, and accepts a correct history.
 
 use chaos_tests::check::{CheckResults, Property, order, registers};
 use chaos_tests::history::{ClientCall, ConsistencyLevel, Operation, ReportedOutcome};
@@ -96,7 +96,8 @@ async fn a_stale_read_is_a_violation_only_if_its_level_forbids_it() {
         });
         violated_properties(&order::check(&run.batches, &operations, &Limits::V1))
     };
-    // All later operations completed before this read was invoked.
+    // The stale read is invoked after all other operations have completed, so at the linearizable level it violates
+    // real-time order.
     assert!(check_late_read(ConsistencyLevel::Linearizable).iter().all(|property| *property == Property::RealTime));
     assert!(!check_late_read(ConsistencyLevel::Linearizable).is_empty());
     assert_eq!(check_late_read(ConsistencyLevel::Local), []);

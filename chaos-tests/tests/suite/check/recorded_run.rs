@@ -1,4 +1,4 @@
-//! Correct histories from a ledger in memory, without any cluster, for tests to falsify.
+//! Records correct histories from an in-memory ledger, so that tests can inject errors into them.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ enum RunKind {
     Shared,
 }
 
-/// A time since the start of the run.
+/// Returns the timestamp that is `millis` after the start of the run.
 fn at(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
@@ -46,18 +46,18 @@ fn reported_outcome(outcome: &Outcome) -> ReportedOutcome {
 }
 
 impl RecordedRun {
-    /// Plays this many rounds of submissions, one after another, each followed by a read.
+    /// Records a run of `submissions` sequential rounds. Each submission is followed by a read.
     pub(crate) async fn play(seed: u64, submissions: u64) -> Self {
         Self::play_with(seed, submissions, RunKind::Plain).await
     }
 
-    /// Like [`Self::play`], but sometimes two writes compete for the same register.
+    /// Records a run in which two writes sometimes compete for the same register.
     pub(crate) async fn contended(seed: u64, submissions: u64) -> Self {
         Self::play_with(seed, submissions, RunKind::Contended).await
     }
 
-    /// Like [`Self::play`], with one round per second and a second client whose transactions are omitted from the
-    /// batches.
+    /// Records a run on a ledger that is shared with a second client, which submits once per second. That client's
+    /// transactions are omitted from the recorded batches.
     pub(crate) async fn shared(seed: u64, submissions: u64) -> Self {
         Self::play_with(seed, submissions, RunKind::Shared).await
     }
@@ -126,7 +126,8 @@ impl RecordedRun {
             let mut update = updates.next().await.unwrap().unwrap();
             update.records.retain(|record| submitted.contains_key(&record.transaction));
             let transactions = update.records.iter().map(|record| submitted[&record.transaction].clone()).collect();
-            // the ledger in memory begins in the newest version of the protocol
+            // Record a protocol upgrade in the first batch, because the in-memory ledger starts at the newest protocol
+            // version.
             let change = batches.is_empty().then_some(ConfigurationChange::RaiseProtocol(Protocol::NEWEST));
             batches.push(OrderedBatch { head: update.head, transactions, records: update.records, change });
         }

@@ -1,4 +1,4 @@
-//! The checker of the settlement API accepts true histories, and finds each kind of error in a falsified one.
+//! Tests that the checker of the settlement API accepts correct histories, and detects each kind of injected error.
 
 use chaos_tests::check::Property::{self, AsInstructed, AtMostOnce, CorrectResponses, Delivery};
 use chaos_tests::check::sdk::{LoggedEvent, SettlementLog, check, check_coverage};
@@ -16,7 +16,7 @@ struct History {
 }
 
 impl History {
-    /// Alice receives 100 under the reference I, and pays 60 to Bob under P.
+    /// Returns a history in which Alice receives 100 under reference `I`, and pays 60 to Bob under reference `P`.
     fn paid() -> Self {
         let mut history = Self::default();
         history.commit(SdkRequest::new(Issue, "bank", "I", &[transfer("bank", "alice", 100)]), EventKind::Issued);

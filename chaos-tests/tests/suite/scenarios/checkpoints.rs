@@ -1,4 +1,5 @@
-//! An attestation lets the ledger prune, so a prover must be able to resume after every attestation that it has sent.
+//! Tests that a prover can resume from a checkpoint after any attestation that it has sent, because each attestation
+//! lets the ledger prune batches.
 
 use std::fs;
 use std::path::PathBuf;
@@ -38,9 +39,10 @@ const RETENTION_BATCHES: u64 = KEEP_HISTORY_MS_MIN / 1_000;
 /// Delays that a test puts between a prover and all nodes.
 #[derive(Debug, Default)]
 struct Delays {
-    /// While set, attestations end up here instead of reaching a node, and their calls fail.
+    /// While this is `Some`, submitted attestations are collected here instead of reaching a node, and their submission
+    /// fails.
     attestations: Mutex<Option<Vec<Bytes>>>,
-    /// While set, requests for evidence wait.
+    /// While this is true, the prover's requests for evidence are blocked.
     evidence: watch::Sender<bool>,
 }
 
@@ -168,8 +170,8 @@ impl ProvedLedger {
         self.delays.attestations.lock().as_ref().unwrap().last().unwrap().to_vec()
     }
 
-    /// Crashes the prover while an attestation of more than one retention period is in flight, after it has checked
-    /// another period.
+    /// Withholds an attestation that covers more than one retention period, lets the prover check another period of
+    /// batches, and then crashes the prover. Returns the withheld attestation.
     async fn crash_ahead_of_attestation(&mut self) -> Vec<u8> {
         self.delay_attestations(true);
         self.add_batches(RETENTION_BATCHES + 5).await;
@@ -180,7 +182,7 @@ impl ProvedLedger {
         attestation
     }
 
-    /// Commits an attestation that lets the ledger prune everything that was attested before.
+    /// Commits `attestation`, and checks that the ledger then prunes beyond the previously attested batches.
     async fn commit(&self, attestation: Vec<u8>) -> Verdict {
         let attested = self.state().proof_status().attested_batch;
         self.scenario
@@ -280,7 +282,8 @@ async fn a_new_prover_attests_only_what_it_can_resume_after(seed: u64) -> Verdic
         "pruning is allowed without a checkpoint",
     )?;
     ledger.delay_attestations(false);
-    // the ledger retains a new key's starting point for one more period
+    // Add two retention periods of batches, because the ledger retains a new prover's starting point for one extra
+    // period.
     ledger.add_batches(2 * RETENTION_BATCHES).await;
     ledger.await_catch_up().await?;
     ledger.crash().await;

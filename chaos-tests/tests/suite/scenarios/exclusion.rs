@@ -26,7 +26,7 @@ scenarios! {
 }
 
 impl Scenario {
-    /// Restores a backup of node 1 for a spare machine.
+    /// Restores a backup of node 1 onto a new disk for node `id`, and returns that disk.
     pub(super) async fn restore(&self, id: NodeId) -> SimDisk {
         let (disk, log, state) = self.cluster.copy_state(1).await.unwrap();
         let (address, entropy) = (self.cluster.address(id), self.fixture.world.fork());
@@ -34,7 +34,7 @@ impl Scenario {
         disk
     }
 
-    /// Starts a node outside the cluster's control, with these `--members`.
+    /// Starts a node that the simulated cluster does not manage, with `members` as its `--members` setting.
     async fn start_outsider(&self, id: NodeId, disk: &SimDisk, members: &[NodeId]) -> (TaskGroup, Replica) {
         self.start_outsider_with(id, disk, members, Arc::new(NodeClock::exact(&self.fixture.world))).await
     }
@@ -65,8 +65,8 @@ impl Scenario {
         (group, replica)
     }
 
-    /// Creates a cluster and a node 4 that is restored from its backup. Depending on the seed, the backup, or both the
-    /// backup and the cluster, have no incarnation.
+    /// Creates a cluster, and starts node 4 from a backup of it. Some seeds use a protocol version without incarnation
+    /// ids, either for the backup alone or for the cluster too.
     async fn with_restored_node(seed: u64) -> Self {
         let protocol = if seed == 3 { Protocol::NEWEST } else { Protocol::NOTES };
         let scenario = Self::begin(seed, |options| options.protocol = protocol).await;

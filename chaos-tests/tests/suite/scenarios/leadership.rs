@@ -1,4 +1,5 @@
-//! A leader hands over to the best healthy voter, and a voter that cannot lead causes no series of elections.
+//! Tests that a leader transfers leadership to the best healthy voter, and that a voter that cannot lead does not cause
+//! repeated elections.
 
 use std::time::Duration;
 
@@ -42,7 +43,8 @@ impl Scenario {
         assert_eq!(self.run_on(from, async move |it| it.sequencer().transfer_leader(to, SECOND).await).await, Ok(to));
     }
 
-    /// Runs the part of a leader's removal in which it hands over.
+    /// Asks `leader` to remove itself from the cluster, which runs only the first step of the removal: the leadership
+    /// transfer.
     async fn begin_removal(&self, leader: NodeId) -> Verdict {
         let (group, api) = self.cluster.api(leader).unwrap();
         let removal = group.spawn(async move { api.change_members(&MemberChange::Remove(leader)).await });
@@ -118,7 +120,7 @@ async fn failed_transfers_back_off_under_every_leader(seed: u64) -> Verdict {
     let scenario = Scenario::with_preferred_leaders(seed, 3, &[1]).await;
     scenario.transfer(1, 2).await;
     let (mut transfers, mut attempts) = (scenario.replica(1).sequencer().watch_transfers(), 0);
-    // node 1 passes every check, but its disk stalls whenever it is about to take over
+    // Stall node 1's disk whenever a leadership transfer starts, after the node has passed every health check.
     let sabotage = async {
         while transfers.changed().await.is_ok() {
             attempts += 1;
@@ -136,7 +138,7 @@ async fn a_leader_with_a_slow_disk_hands_over(seed: u64) -> Verdict {
     let scenario = Scenario::with_preferred_leaders(seed, 3, &[1, 3]).await;
     scenario.set_sync_time(1, SECOND * 20);
     if seed == 2 {
-        // the leader now needs its own disk for a quorum
+        // Cut the link to node 2, so that the leader needs its own slow disk for a quorum.
         scenario.cut(1, 2);
     }
     expect_handover_to_node_3(&scenario).await

@@ -1,5 +1,5 @@
-//! Nodes that hear from the leader but cannot connect to it or to their validators. Progress and readiness are checked while the
-//! fault is present. All times are virtual.
+//! Tests progress and readiness while nodes receive the leader's messages but cannot connect to the leader or to their
+//! validators. All times are simulated.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -33,8 +33,7 @@ scenarios! {
     slow_validators_never_make_every_node_unready;
 }
 
-/// The time within which a node must report a fault. `RECOVERY_TIMEOUT` is the time within which the report must clear
-/// afterwards.
+/// The time within which a node must report a fault in its health status.
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(10);
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 const UNREADY_CONDITIONS: [&str; 2] = ["leader_unreachable", "no_validator"];
@@ -91,7 +90,7 @@ impl Scenario {
         matches!(responses[0].decision, Decision::Sequenced { .. }).then_some(()).ok_or(ProblemKind::OutcomeUnknown)
     }
 
-    /// The number of transactions in the ledger, by a linearizable read.
+    /// Returns the number of transactions in the ledger, using a linearizable read at node `id`.
     async fn read_at(&self, id: NodeId) -> Result<ledger::Sequence, ProblemKind> {
         let (group, api) = self.cluster.api(id).unwrap();
         let fresh = group.spawn(async move { api.await_freshness(Consistency::Linearizable).await }).await.unwrap();
@@ -125,8 +124,8 @@ impl Scenario {
         self.cluster.api(id).unwrap().1.health() == Health::Ready
     }
 
-    /// Checks that the affected nodes promptly and steadily report exactly `condition`, that other nodes report
-    /// nothing, and that no node fails its readiness probe needlessly.
+    /// Checks that the `affected` nodes promptly report the health condition `condition` and keep reporting it. No
+    /// other condition may be reported, and no node may fail its readiness probe needlessly.
     async fn check_reports_condition(&self, affected: &[NodeId], condition: &str) -> Verdict {
         let (nodes, has_flapped) = (self.cluster.nodes(), Cell::new(false));
         let stays_ready = |id: &NodeId| !affected.contains(id) || !UNREADY_CONDITIONS.contains(&condition);
@@ -144,7 +143,8 @@ impl Scenario {
         require(!has_flapped.get(), "a node failed readiness needlessly")
     }
 
-    /// Ends the faults. All conditions clear in time, and every node settles without a workaround.
+    /// Heals all faults, and checks that all health conditions clear in time and that every node commits writes without
+    /// a relay or a standby validator.
     async fn recovers_from_path_faults(&self) -> Verdict {
         self.fixture.network.heal();
         self.cluster.start_all().await;
@@ -223,7 +223,8 @@ async fn an_idle_node_that_can_connect_to_nobody_is_not_ready(seed: u64) -> Verd
 async fn a_node_without_validators_gets_certificates_from_peers(seed: u64) -> Verdict {
     let scenario = Scenario::with_two_certificates(seed, None).await;
     let ([leader, _, follower], validator) = (scenario.leader_and_followers, scenario.validator_address());
-    // the leader cannot call the validator, and the follower's announcement expires
+    // Cut two nodes off from the validator: let the validator's announcement to the follower expire, and block the
+    // leader's connections to the validator.
     scenario.fixture.network.block_connections(&validator, &scenario.cluster.address(follower));
     sleep(SECOND * 10).await;
     scenario.fixture.network.block_connections(&scenario.cluster.address(leader), &validator);
@@ -269,7 +270,7 @@ async fn nodes_stay_ready_and_warn_if_none_can_get_certificates(seed: u64) -> Ve
 async fn slow_validators_never_make_every_node_unready(seed: u64) -> Verdict {
     let scenario = &Scenario::without_node_certificates(seed).await;
     let none_is_ready = || !scenario.leader_and_followers.into_iter().any(|id| scenario.passes_readiness(id));
-    // a growing share of the calls times out, at different times on each node
+    // Increase the validator's delay, so that a growing share of calls times out, at different times on each node.
     for delay_max in [1, 3, 30] {
         scenario.cluster.set_validator_delay(0, Duration::ZERO..=SECOND * delay_max);
         let load = join_all((0..15).map(|second| async move {

@@ -109,7 +109,7 @@ async fn a_large_entry_crosses_slow_links_once(seed: u64) -> Verdict {
         let before = log_bytes();
         scenario.write_large_at(node).await?;
         scenario.has_no_election_since(term)?;
-        // the log also gets small entries of the nodes themselves
+        // Count the copies of the large entry. Round down, because the nodes also append small entries of their own.
         let copies = (log_bytes() - before) / 16_000;
         require(copies == 1, &format!("the log has {copies} copies"))?;
     }

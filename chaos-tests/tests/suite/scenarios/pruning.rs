@@ -109,7 +109,7 @@ async fn an_idle_ledger_warns_about_an_old_unattested_batch(seed: u64) -> Verdic
     verdict
 }
 
-/// The verdict is recorded before protocol 10, as an earlier release would have recorded it.
+/// The test records the failed proof before protocol 10 is activated, as an earlier release would have recorded it.
 async fn a_failed_proof_raises_a_warning_that_outlasts_its_key(seed: u64) -> Verdict {
     let (scenario, provers) = Scenario::with_prover(seed, Protocol::PRIVACY).await;
     provers.start_all().await;

@@ -1,4 +1,5 @@
-//! Gaps in the proofs are reported, and then closed or acknowledged. Pruning waits for the archive.
+//! Tests that proof gaps (batches without the required proofs) are reported and then closed or acknowledged, and that
+//! pruning waits for the archive.
 
 use std::sync::Arc;
 
@@ -65,7 +66,7 @@ impl ArchivedLedger {
             .unwrap();
     }
 
-    /// Adds this many batches without a pause.
+    /// Adds `count` batches without pausing between them.
     async fn add_burst(&self, count: u64) {
         let first = KEEP_HISTORY_MS_MIN + self.state().head().batch;
         for keep_ms in first..first + count {
@@ -73,7 +74,8 @@ impl ArchivedLedger {
         }
     }
 
-    /// Adds one batch per second. From protocol 12 on, checks invariant 13 after each.
+    /// Adds `count` batches, one per second. From protocol 12 on, checks after each batch that no unproved batch counts
+    /// as attested (invariant 13).
     async fn add_batches(&mut self, count: u64) -> Verdict {
         for _ in 0..count {
             self.add_burst(1).await;
@@ -86,8 +88,8 @@ impl ArchivedLedger {
         Ok(())
     }
 
-    /// Removes the key of the running prover, and starts the other one from a checkpoint that is ahead of the attestations.
-    /// Returns the skipped batch. The old prover is then down, and the archive cannot be read.
+    /// Creates a proof gap, and returns the skipped batch. Removes the old prover's key, and starts the new prover from
+    /// a checkpoint that is ahead of the attestations. Afterwards the old prover is down and the archive is unreadable.
     async fn skip_a_batch(&mut self) -> Result<u64, String> {
         self.provers.start(OLD_PROVER).await;
         self.add_batches(RETENTION_BATCHES + 5).await?;
@@ -105,8 +107,8 @@ impl ArchivedLedger {
         self.add_batches(1).await.map(|()| skipped)
     }
 
-    /// Checks that the unreported gap violates invariant 13, activates protocol 12, and checks that the gap is then
-    /// reported.
+    /// Checks that the unproved batch wrongly counts as attested (invariant 13), activates protocol 12, and checks that
+    /// the batch is then reported as a proof gap.
     async fn upgrade(&mut self, hole: u64) -> Verdict {
         expect_model_error(self.model.check_proofs(), &format!("batch {hole} counts as attested"))?;
         self.configure(ConfigurationChange::RaiseProtocol(Protocol::COVERAGE)).await;
@@ -133,7 +135,7 @@ impl ArchivedLedger {
         require(self.warns_of_gap(), "the gap raises no warning")
     }
 
-    /// Waits until the head is attested, and checks that pruning then passes it.
+    /// Waits until the latest batch is attested, and checks that it is pruned after the retention period.
     async fn check_pruning_resumes(&mut self) -> Verdict {
         let state = self.state();
         let is_attested = || state.proof_status().attested_batch == state.head().batch;
@@ -176,7 +178,8 @@ async fn an_old_hole_is_closed_from_the_nodes(seed: u64) -> Verdict {
     run_script(seed, Protocol::POLICIES, async |ledger| {
         let hole = ledger.skip_a_batch().await?;
         ledger.upgrade(hole).await?;
-        // The old prover's key is removed, so it only serves an earlier checkpoint.
+        // Restart the old prover only so that it serves an earlier checkpoint. It cannot attest, because its key is
+        // removed.
         ledger.provers.start(OLD_PROVER).await;
         ledger.check_pruning_resumes().await
     })
@@ -224,7 +227,8 @@ async fn pruning_waits_until_a_late_archive_has_backfilled(seed: u64) -> Verdict
     run_script(seed, Protocol::NEWEST, async |ledger| {
         ledger.wait_for_archive().await?;
         ledger.archive.set_running(true);
-        // The log continues after the first snapshot before it is backfilled, and the process could be killed at any time.
+        // Check the invariants frequently. The backup process archives the batches after its first snapshot before it
+        // backfills the earlier batches, and it could be killed at any time.
         for _ in 0..100 {
             ledger.add_burst(2).await;
             sleep(SECOND / 100).await;
@@ -263,7 +267,8 @@ async fn the_model_detects_a_false_confirmation(seed: u64) -> Verdict {
     .await
 }
 
-/// The predecessor's key is removed, and its attestations and its disk are gone.
+/// A replacement prover must recover from the other prover, because its predecessor's key, attestations and disk are
+/// all gone.
 async fn a_successor_recovers_from_its_peer_during_an_archive_outage(seed: u64) -> Verdict {
     run_script(seed, Protocol::NEWEST, async |ledger| {
         ledger.provers.start_all().await;
@@ -277,7 +282,7 @@ async fn a_successor_recovers_from_its_peer_during_an_archive_outage(seed: u64) 
         ledger.configure(ConfigurationChange::AddProvers(vec![key.party()])).await;
         ledger.add_batches(2 * RETENTION_BATCHES).await?;
         for id in ledger.scenario.leader_and_followers {
-            // the flush deletes the pruned attestations
+            // Trigger a snapshot, so that its flush deletes the pruned attestations from disk.
             ledger.scenario.run_on(id, async |it| it.sequencer().trigger_snapshot().await.unwrap()).await;
         }
         sleep(SECOND).await;
@@ -301,7 +306,8 @@ async fn a_long_attestation_interval_does_not_cap_throughput(seed: u64) -> Verdi
     run_script(seed, Protocol::NEWEST, async |ledger| {
         ledger.provers.with_setup(OLD_PROVER, |setup| setup.options.interval = SECOND * 3_600);
         ledger.provers.start(OLD_PROVER).await;
-        // under a short retention period, the prover would attest early in order to write checkpoints
+        // Add batches that set long retention periods. With a short period, the prover would attest early in order to
+        // write checkpoints.
         for days in 1..=3 * ATTESTATION_BATCHES_MAX {
             ledger.configure(ConfigurationChange::KeepHistory(Some(days * 86_400_000))).await;
         }

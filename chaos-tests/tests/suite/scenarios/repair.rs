@@ -51,7 +51,8 @@ async fn each_node_repairs_itself_in_turn(seed: u64) -> Verdict {
 async fn a_failed_read_reports_corruption(seed: u64) -> Verdict {
     let scenario = Scenario::with_purged_logs(seed, |_| {}).await;
     let replica = scenario.replica(2);
-    // the changes of the last flush stay in memory
+    // Flush again so that the read below goes to disk, because the changes of the most recent flush stay cached in
+    // memory.
     replica.state().flush().unwrap();
     scenario.corrupt(2, Corruption::Rows { table: Table::Batches.name().to_owned(), row_group_mask: u8::MAX });
     require(replica.state().batch(1).is_err(), "the read succeeds")?;
@@ -157,7 +158,8 @@ async fn a_source_behind_the_purged_log_is_not_used(seed: u64) -> Verdict {
     scenario.await_convergence(&scenario.leader_and_followers).await
 }
 
-/// Leaves the first leader down, with uncommitted entries beyond everything that the others have committed since.
+/// Creates a cluster whose former leader is down, with an uncommitted log tail that conflicts with, and extends beyond,
+/// the other nodes' logs.
 async fn with_conflicting_tail(seed: u64) -> Result<Scenario, String> {
     let scenario = Scenario::begin(seed, |_| {}).await;
     let [old, other, _] = scenario.leader_and_followers;
@@ -249,7 +251,7 @@ async fn a_later_vote_survives(seed: u64) -> Verdict {
     scenario.cluster.crash(leader);
     scenario.cluster.disk(voter).conditions().set_sync_latency(TICK * 4..=TICK * 4);
     scenario.eventually("there is no election", || scenario.cluster.disk(voter).has_unsynced(CrashPoint::Vote)).await?;
-    // the vote becomes durable, but no entry of the new term arrives
+    // Cut the link from the candidate, so that the vote becomes durable but no entry of the new term reaches the voter.
     scenario.cut(candidate, voter);
     sleep(SECOND / 10).await;
     scenario.restart_corrupt(voter).await;

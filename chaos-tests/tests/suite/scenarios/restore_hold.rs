@@ -1,4 +1,4 @@
-//! Neither a restore nor a lost row revives a revoked key.
+//! Tests that a revoked key stays revoked after a restore from backup, and after a node loses a signing policy row.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,7 +49,7 @@ fn policy(number: u8) -> Policy {
         .with_recovery(Quorum::new(1, [key(RECOVERY_KEY).party().into()]), RECOVERY_DELAY)
 }
 
-/// The holder of one generation of a party's keys.
+/// A signer that acts for a party with one key, under one version of the party's signing policy.
 #[derive(Debug, Clone, Copy)]
 struct KeyHolder {
     cluster: ClusterId,
@@ -179,7 +179,7 @@ impl ApiNode {
 }
 
 impl Scenario {
-    /// Gives a party its first policy, whose key has the next number.
+    /// Sets a party's first signing policy, with test key `party + 1`, and returns the holder of that key.
     async fn with_policy(&self, party: u8) -> KeyHolder {
         let ((group, api), founder) =
             (self.cluster.api(self.leader_and_followers[0]).unwrap(), KeyHolder::founder(self, party));
@@ -209,7 +209,8 @@ impl Scenario {
         self.start_restored(id, disk).await
     }
 
-    /// Restarts a follower without its policy rows, and optionally with a summary that matches their absence.
+    /// Deletes a follower's signing policy rows and restarts it. With `forges_summary`, also rewrites the stored policy
+    /// summary to hide the deletion.
     async fn restart_without_policies(&self, forges_summary: bool) -> NodeId {
         let id = self.leader_and_followers[1];
         let empty = self.replica(id).state().policy_summary();
@@ -226,7 +227,8 @@ impl Scenario {
         });
         written.and_then(|()| kv.sync()).unwrap();
         if !forges_summary {
-            // the simulator allows a repair only on a disk that it has corrupted itself
+            // Mark the disk as corrupt, because the simulator allows a repair only on a disk that it has corrupted
+            // itself.
             self.cluster.disk(id).corrupt_tables(CorruptFile::SnapshotOnly, Corruption::Latent);
         }
         self.cluster.start(id).await;
@@ -234,7 +236,8 @@ impl Scenario {
     }
 }
 
-/// After the backup, Alice rotates, Bob recovers and then rotates, and Carol sets her first policy.
+/// Covers three key changes made after the backup: Alice rotates her key, Bob recovers and then rotates his key, and
+/// Carol sets her first signing policy.
 async fn a_restore_revives_no_revoked_key(seed: u64) -> Verdict {
     let scenario = Scenario::begin(seed, |_| {}).await;
     scenario

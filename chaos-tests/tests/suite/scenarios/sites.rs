@@ -1,4 +1,4 @@
-//! Clusters across three sites, with production timers. All times are virtual.
+//! Tests the latency and failover of clusters that span three sites, with production timers. All times are simulated.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,7 +52,8 @@ impl Scenario {
         self.cluster.replicas().iter().map(|(_, it)| it.sequencer().status().term).max().unwrap()
     }
 
-    /// The times to commit 100 writes that arrive 4 ms apart, and then to get their receipts, both ascending.
+    /// Submits 100 writes to `node`, 4 ms apart. Returns the commit latencies and the latencies from commit to receipt,
+    /// both sorted in ascending order.
     async fn latencies(&self, node: NodeId) -> (Vec<Duration>, Vec<Duration>) {
         let (world, replica) = (&self.fixture.world, &self.replica(node));
         let market = &WorkloadMarket::new(world, Arc::new(NodeClock::exact(world)), self.cluster.identity());
@@ -136,7 +137,7 @@ async fn commits_resume_within_two_seconds_without_the_leaders_site(seed: u64) -
     for _ in 0..20 {
         join_all((0..100).map(|_| scenario.propose(1, SECOND))).await;
     }
-    // only node 2 gets the last entry, so it has to search for the end of node 3's log
+    // Replicate the last entry only to node 2, so that it must search for the end of node 3's log once it is elected.
     scenario.cut(1, 3);
     scenario.propose(1, Duration::from_millis(60)).await;
     scenario.isolate(1);
@@ -147,7 +148,7 @@ async fn commits_resume_within_two_seconds_without_the_leaders_site(seed: u64) -
     )?;
     let elected = Instant::now();
     scenario.commit_marker(2).await?;
-    // bisecting 2,000 entries takes eleven probes
+    // Check that the new leader does not bisect the whole log, which would take eleven round trips for 2,000 entries.
     let trips = elected.elapsed().div_duration_f64(Duration::from_millis(70));
     require(trips < 8.0, &format!("the outage lasted {trips} round trips after the election"))?;
     require(lost_at.elapsed() < SECOND * 2, &format!("the outage lasted {:?}", lost_at.elapsed()))
@@ -174,7 +175,7 @@ async fn leadership_returns_to_a_preferred_node_once_it_is_stable(seed: u64) -> 
 
 async fn a_preferred_node_with_corrupt_data_does_not_lead(seed: u64) -> Verdict {
     let scenario = Scenario::across_sites(seed, 100, "70", None).await;
-    // Without a spare voter, node 1 cannot repair itself.
+    // Crash node 3, so that node 1 is needed for a quorum and cannot go offline to repair itself.
     scenario.cluster.crash(3);
     scenario.corrupt(1, chaos_tests::sim::disk::Corruption::Metadata);
     scenario.eventually("it keeps leading", || scenario.cluster.leaders() == [2]).await?;

@@ -1,4 +1,5 @@
-//! A prover refutes a valid batch, and a new key takes over while provers and nodes crash.
+//! Tests recovery after a prover wrongly reports a valid batch as invalid. A prover with a new key takes over while
+//! provers and nodes crash.
 //!
 //! An audit must pass if and only if the new key has proved the batch and the old key has been removed.
 
@@ -80,7 +81,8 @@ fn key(number: u8) -> SigningKey {
     SigningKey::from_seed([number; 32])
 }
 
-/// Makes the marker's batch look invalid.
+/// Removes the test's retention change from the batch record that contains it, so that the prover finds that batch
+/// invalid.
 fn drop_marker(record: Bytes) -> Bytes {
     let mut record: BatchRecord = borsh::from_slice(&record).unwrap();
     record.change.take_if(|change| *change == ConfigurationChange::KeepHistory(MARKER_RETENTION_MS));

@@ -1,5 +1,5 @@
-//! Closes a settlement day after the last fault. Every instruction that can settle must do so, first with the existing
-//! funds and then with sufficient funds.
+//! Closes a settlement day after the last fault, and checks that every eligible instruction settles. The check runs
+//! first with the existing balances, and again after the payers have been funded.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -39,8 +39,8 @@ impl DeskUsers {
         }
     }
 
-    /// Approves an instruction, and usually releases it. The responses narrow the model down to one version of the
-    /// instruction.
+    /// Approves an instruction, and usually also releases its hold. After the responses, the model knows which version
+    /// of the instruction the desk has stored.
     async fn approve_and_release(&self, number: usize) {
         while self.fetch_and_check(number).await.is_none() {
             sleep(RETRY_PAUSE).await;
@@ -104,8 +104,8 @@ impl DayModel {
         }
     }
 
-    /// Whether `purchase` matches a sale that no other buyer has taken. A seller at another desk does not know that a
-    /// buyer has taken its offer.
+    /// Whether `purchase` matches an open sale that no other buyer has matched. The buyers' reports are checked too,
+    /// because a seller at another desk is not informed of a match.
     fn has_free_match(&self, purchase: &InstructionSpec) -> bool {
         let is_unmatched =
             |instruction: &TrackedInstruction| instruction.reported_state == Some(QueuedState::Unmatched);
@@ -115,8 +115,8 @@ impl DayModel {
         })
     }
 
-    /// Whether instructions may legitimately wait on this account, because its free balance cannot cover the largest
-    /// waiting instruction plus the funds reserved for two-legged instructions.
+    /// Whether `payer` has too little of an asset for its queued instructions. The free balance must cover the largest
+    /// unfunded instruction plus the funds reserved for two-legged instructions.
     fn has_shortfall(&self, (payer, Amount { symbol, .. }): (Trader, Amount)) -> bool {
         let unfunded = self
             .open_instructions()
@@ -125,7 +125,7 @@ impl DayModel {
         for (_, _, spec) in unfunded {
             let needs = required_funds(&spec).filter(|(other, need)| (*other, need.symbol) == (payer, symbol));
             let units: u64 = needs.map(|(_, need)| need.units).sum();
-            // a matched trade counts once, with the payer's side
+            // A matched trade consists of two instructions, so count only the payer's instruction.
             let is_own_side = spec.action == QueuedAction::Swap || spec.party == payer;
             if required_funds(&spec).count() == 1 {
                 largest = largest.max(units);

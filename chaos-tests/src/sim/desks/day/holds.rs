@@ -1,8 +1,8 @@
-//! Scenarios that check that every acknowledged hold has its own marker, and that a release lifts only the markers that
-//! its desk has seen.
+//! Scenarios that test holds on instructions. Every acknowledged hold must write its own marker (an on-ledger record
+//! that blocks the reference), and a release must lift only the markers that the releasing desk has seen.
 //!
-//! These scenarios extend [`stops`](super::stops) with cluster outages, repeated requests and pruning, and use the same
-//! model.
+//! These scenarios use the same model as the [`stops`](super::stops) module, and add cluster outages, repeated requests
+//! and pruning.
 
 use std::time::Duration;
 
@@ -25,7 +25,8 @@ const HOLD_ROUTES: [Option<Route>; 4] =
     [Some(Route::Queued), Some(Route::QueuedFile), Some(Route::ImmediateFile), None];
 
 impl SharedKeyDesks {
-    /// The second desk accepts a release during an outage and stops. The first desk then gets the same hold again.
+    /// Checks that a delayed release does not lift a later hold. The second desk accepts a release during a cluster
+    /// outage and crashes, and the hold is then repeated at the first desk.
     pub(super) async fn repeat_hold_after_outage(&self, payment: &QueuedRequest) {
         let route = self.pick(&HOLD_ROUTES);
         if route != Some(Route::Queued) {
@@ -56,11 +57,11 @@ impl SharedKeyDesks {
         self.release_and_expect_settled(self.pick(&[0, 1]), payment).await;
     }
 
-    /// The first desk offers a sale and crashes. The second desk receives the same sale on hold, and then again without
-    /// the hold.
+    /// Checks that a hold at the second desk blocks a sale that the first desk offered before crashing, even if the
+    /// sale is resubmitted without the hold.
     pub(super) async fn hold_offered_sale(&self, payment: &QueuedRequest) {
         let mut assets = [payment.clone(), self.new_payment().await];
-        // the symbol that sorts last is the cash
+        // Sort the assets, because the desk treats the asset whose symbol sorts last as the cash.
         assets.sort_by(|left, right| left.reference.cmp(&right.reference));
         let [security, cash] = assets;
         let sale =
@@ -99,8 +100,8 @@ impl SharedKeyDesks {
         self.restart(0, |_crash| {}).await;
     }
 
-    /// The ledger prunes the first markers of a payment, and the second desk starts without a journal. One of the desks
-    /// then holds or cancels the payment.
+    /// Checks that a hold or cancellation still blocks a payment after the ledger has pruned the payment's earlier
+    /// markers (its on-ledger hold records) and the second desk has lost its journal.
     pub(super) async fn prune_markers(&self, payment: &QueuedRequest) {
         let (history_ms, references_ms) = (Some(KEEP_HISTORY_MS_MIN), Some(REFERENCE_RETENTION_MS));
         let is_set = |state: &LedgerState| {
@@ -136,8 +137,8 @@ impl SharedKeyDesks {
 
         let holder = usize::from(!is_cancelled && self.rng.chance(350));
         if holder == 1 {
-            // The second desk finds no marker, so it reuses the number of a pruned marker that the first desk still
-            // has.
+            // The second desk finds no hold record on the ledger, so its hold reuses the sequence number of a pruned
+            // record that the first desk still stores.
             self.restart(1, DeskHost::lose_disk).await;
             self.hold(1, Some(Route::Queued), payment).await;
         } else {
@@ -160,7 +161,7 @@ impl SharedKeyDesks {
         }
     }
 
-    /// Keeps log time moving until every replica has pruned all that has committed so far.
+    /// Submits transactions to advance log time until every replica has pruned the batches committed before this call.
     async fn wait_until_pruned(&self, payment: &QueuedRequest, first_batch: fn(&LedgerState) -> u64) {
         let (batch, cluster) =
             (self.venue.now().batch, self.venue.with_current(|incarnation| incarnation.cluster.clone()));
@@ -170,7 +171,7 @@ impl SharedKeyDesks {
         }
     }
 
-    /// Repeats a hold until the desk confirms that it has shared the hold through the ledger.
+    /// Requests a hold on `payment` repeatedly, until the desk confirms that the hold is recorded on the ledger.
     async fn hold(&self, desk: usize, route: Option<Route>, payment: &QueuedRequest) {
         loop {
             let view = match route {
@@ -180,8 +181,8 @@ impl SharedKeyDesks {
                 }
                 Some(route @ (Route::QueuedFile | Route::ImmediateFile)) => {
                     match self.send_row_for_report(desk, route, payment, "hold").await.filter(|it| it.error.is_none()) {
-                        // Accepting a queued file guarantees that its holds are shared, even if the report has no
-                        // instruction.
+                        // A desk that accepts a queued file has recorded the file's holds on the ledger, even if the
+                        // line report omits the instruction.
                         Some(report) if report.instruction.is_none() && route == Route::QueuedFile => return,
                         report => report.and_then(|report| report.instruction).map(|view| *view),
                     }

@@ -21,7 +21,7 @@ use crate::sim::desks::orders::{Trader, asset};
 use crate::sim::observations::Observations;
 use crate::sim::world::Simulation;
 
-/// How long after midnight a transaction that was sent before it may commit, if nothing fails.
+/// The maximum time after midnight within which a transaction sent before midnight may commit, in a run without faults.
 const IN_FLIGHT_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// The possible versions of an instruction. `None` means that the instruction was not queued.
@@ -41,7 +41,8 @@ pub(super) struct TrackedInstruction {
     pub(super) reported_match: Option<usize>,
     /// The only trade instruction that this instruction may match.
     pub(super) expected_match: Option<usize>,
-    /// The instruction that must be funded before this one, and the desk generation for which that holds.
+    /// The number of the instruction that must be funded first, and the desk's start and crash count when that order
+    /// was observed. The order no longer applies after the desk restarts.
     pub(super) queued_behind: Option<(usize, u64)>,
     /// Whether the instruction is part of a cycle that netting must settle.
     pub(super) is_in_cycle: bool,
@@ -73,7 +74,7 @@ pub(super) struct DayModel {
     pub(super) may_have_gaps: bool,
     pub(super) instructions: Vec<TrackedInstruction>,
     pub(super) transfers: Vec<Transfer>,
-    /// The seller's instruction of each offer.
+    /// The number of the seller's instruction for each offer on the ledger, by the offer's terms id.
     offers: BTreeMap<TermsId, usize>,
     /// The last batch that was read.
     batch: u64,
@@ -101,7 +102,7 @@ impl DayModel {
         }
     }
 
-    /// Counts a check, and reports it if it fails.
+    /// Counts one check of `property`, and records a violation if `holds` is false.
     pub(super) fn check(&self, property: Property, holds: bool, message: impl FnOnce() -> String) {
         self.world.count_checks(property, 1);
         if !holds {
@@ -260,7 +261,8 @@ impl DayModel {
         }
     }
 
-    /// Returns the versions of an instruction that may settle now.
+    /// Checks that an instruction is allowed to settle now, and returns the possible versions of it that allow
+    /// settlement.
     fn check_may_settle(&self, number: usize, event: &SettlementEvent) -> Vec<QueuedVersion> {
         let (instruction, [_, today]) = (&self.instructions[number], self.current_day_range());
         self.check(Property::AtMostOnce, instruction.settlement_transaction.is_none(), || {
@@ -280,8 +282,8 @@ impl DayModel {
                 instruction.versions().find_map(|it| it.blocking_reason(today)).unwrap_or("although it was refused");
             format!("instruction {number} settles {reason}: {:?}", instruction.possible_versions)
         });
-        // A fault can delay a transaction that was sent in time. The desk must then report no state other than
-        // `settling`.
+        // Allow settlement after the last day only in runs with faults, which can delay a transaction that was sent in
+        // time. The desk must report `settling` during the delay.
         let is_late = instruction.original.last_day == Some(CalendarDay::First)
             && self.world.now() > self.midnight + IN_FLIGHT_TIME_MAX;
         self.check(Property::AsInstructed, !is_late || self.world.fault_count() > 0, || {

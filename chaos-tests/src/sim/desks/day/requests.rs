@@ -8,20 +8,21 @@ use desk_engine::{Amendment, QueuedAction, QueuedChange, QueuedRequest};
 use super::transfers::{BalanceChanges, add_leg};
 use crate::sim::desks::orders::{BOND, CASH, Trader, asset};
 
-/// A currency and a security that nobody ever holds, so that only netting settles them.
+/// The symbols of a currency and a security that no party ever owns, so instructions in them can settle only through
+/// netting.
 pub(super) const UNFUNDED_SYMBOLS: [&str; 2] = ["EUR", "GILT"];
 /// An asset that only the queue-order scenario uses.
 pub(super) const GOLD: &str = "GOLD";
 /// The symbols of all assets of a settlement day. Every asset has two decimals.
 pub(in crate::sim::desks) const SYMBOLS: [&str; 5] = [CASH, BOND, GOLD, UNFUNDED_SYMBOLS[0], UNFUNDED_SYMBOLS[1]];
-/// The parties of the first desk.
+/// The traders that share the first desk.
 pub(super) const IN_HOUSE_TRADERS: [Trader; 3] = [Trader::Alice, Trader::Carol, Trader::Dave];
 /// The amount above which a delivery needs approval.
 pub(super) const APPROVAL_THRESHOLD: Amount = Amount { symbol: CASH, units: 40_000 };
-/// The tolerance that a desk's settings give to a party.
+/// A trader and its default cash tolerance for trade matching, as configured in the desk settings.
 pub(super) const DEFAULT_TOLERANCE: (Trader, Amount) = (Trader::Carol, Amount { symbol: CASH, units: 50 });
 
-/// Minor units of an asset.
+/// An amount of one asset, in minor units.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Amount {
     pub(super) symbol: &'static str,

@@ -1,9 +1,9 @@
 //! The third phase of a settlement day, in which Alice rotates her keys while her desks have held, cancelled, queued
 //! and in-flight settlements.
 //!
-//! The model is the same as in `stops`: a held or cancelled payment never reaches the ledger, and every other payment
-//! settles exactly once. This phase has its own cluster, because the second phase may configure its cluster to prune
-//! markers within seconds.
+//! The phase checks that a held or cancelled payment never reaches the ledger, and that every other payment settles
+//! exactly once. It uses a new cluster, because the second phase may leave its cluster pruning the on-ledger records of
+//! holds within seconds.
 
 use std::time::Duration;
 
@@ -112,8 +112,8 @@ impl SharedKeyDesks {
         Some(())
     }
 
-    /// Sets a 2-of-3 signing policy with new keys. Unless `are_keys_late` is set, the first desk receives the keys
-    /// beforehand, as it would from the wallet.
+    /// Rotates Alice's keys to a new 2-of-3 signing policy. Unless `are_keys_late` is set, the new keys are installed
+    /// at the first desk before the policy changes, as the wallet would do.
     async fn rotate_keys(&self, client: &Client, file: &mut PartyFile, are_keys_late: bool) -> Option<()> {
         sleep(Duration::from_millis(self.rng.between(0..=40))).await;
         let new_keys = [(); 3].map(|()| KeySource::File(self.rng.next_u64().to_string().into()));
@@ -136,7 +136,8 @@ impl SharedKeyDesks {
         Some(())
     }
 
-    /// Starts the second desk on an empty disk and without the founding key. It settles only once it has the marker secret.
+    /// Starts the second desk on an empty disk and without the founding key. Checks that the desk settles only once it
+    /// has the party's marker secret, which it needs to find holds on the ledger.
     async fn start_fresh_desk(&self, file: &PartyFile, payment: &QueuedRequest) {
         let mut initial_file = file.clone();
         initial_file.marker_secret.take_if(|_| self.rng.chance(400));

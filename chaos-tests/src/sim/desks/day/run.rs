@@ -29,15 +29,15 @@ use crate::sim::privacy;
 use crate::sim::run::{RunArtifacts, SeedReport};
 use crate::sim::world::Simulation;
 
-/// Virtual time of one step.
+/// The virtual time that each simulation step adds to the length of a run.
 const STEP_DURATION: Duration = Duration::from_millis(750);
 /// The virtual time by which the setup of the day has finished.
 const OPENING_TIME: Duration = Duration::from_secs(5);
 /// The interval at which the model reads the ledger, which limits how precisely it knows settlement times.
 const READ_INTERVAL: Duration = Duration::from_millis(100);
-/// The share of seeds that end with key rotations.
+/// The share of seeds that end with the key rotation phase, in thousandths.
 const ROTATIONS_PER_MILLE: u32 = 333;
-/// Time zones, each with the number of minutes by which the start of its second day precedes the simulator's default
+/// The time zones that a run can use. Each has an offset in minutes, from local midnight to the simulator's default
 /// start time.
 const TIME_ZONES: [(&str, u64); 3] = [("America/Los_Angeles", 0), ("UTC", 480), ("Asia/Kathmandu", 825)];
 
@@ -123,7 +123,7 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
     }
 }
 
-/// Starts the desks, describes the assets, applies the settings, and gives some firms a small balance.
+/// Starts the desks, publishes the asset descriptions, applies the desk settings, and gives some firms a small balance.
 async fn prepare_day(users: &DeskUsers, zone: &str, is_private: bool) -> Option<()> {
     for desk in &users.desks {
         desk.start().await;

@@ -130,7 +130,7 @@ impl DeskUsers {
     /// Submits two identical sales and their purchases. Within one desk they match in submission order, unless a common
     /// reference determines the match.
     async fn submit_identical_trades(&self, pair: [Trader; 2]) {
-        // No other scenario uses this quantity.
+        // Use a unique quantity, so that no other scenario's trades match these trades.
         let security =
             Amount { symbol: BOND, units: 501 + u64::try_from(self.model().instructions.len()).unwrap_or_default() };
         let [sale, purchase] = InstructionSpec::trade_sides(pair, security, self.small_cash());
@@ -165,15 +165,15 @@ impl DeskUsers {
         self.fund(Trader::Alice, security).await;
     }
 
-    /// Submits a cycle of payments, swaps or trades that offset each other, usually in assets that no party holds.
-    /// Instructions in other assets also receive random changes.
+    /// Submits a cycle of payments, swaps or trades that offset each other, usually in assets that no party owns. If
+    /// the cycle uses funded assets, its instructions are also changed at random.
     async fn submit_netting_cycle(&self) {
         let parties =
             if self.rng.chance(300) { self.pick_two(&IN_HOUSE_TRADERS).to_vec() } else { IN_HOUSE_TRADERS.to_vec() };
         let is_unheld = self.rng.chance(600);
         let [cash, security] = if is_unheld { UNFUNDED_SYMBOLS } else { [CASH, BOND] };
         let must_settle = self.allows_multilateral_netting || parties.len() == 2;
-        // Scale up a cycle that must remain unsettled, so that its instructions cannot offset those of other cycles.
+        // If this cycle must remain unsettled, scale up its amounts so that it cannot be netted against other cycles.
         let factor = if is_unheld && !must_settle { 1_000_000 } else { 1 };
         let [cash, security] = [(cash, self.small_cash()), (security, self.random_bonds())]
             .map(|(symbol, amount)| Amount { symbol, units: amount.units * factor });
@@ -255,7 +255,7 @@ impl DeskUsers {
         Amount { symbol: CASH, units: self.pick(&[5_000, 10_000, 10_025, 20_000, 40_000, 50_000]) }
     }
 
-    /// An amount that needs no approval.
+    /// Picks a random cash amount below the approval threshold.
     fn small_cash(&self) -> Amount {
         Amount { symbol: CASH, units: self.pick(&[5_000, 10_000, 20_000]) }
     }

@@ -1,4 +1,5 @@
-//! Two desks with the same keys, and every route by which a payment reaches them.
+//! A fixture of two desks that share the same keys, with methods that submit a payment to them by every supported
+//! route.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -93,8 +94,8 @@ impl SharedKeyDesks {
         }
     }
 
-    /// Describes a new asset that no party holds. Returns a payment of 100 units from Alice to Bob, with the asset's
-    /// symbol as its reference.
+    /// Publishes the description of a new asset, which no party owns yet. Returns a request to pay 100 units of it from
+    /// Alice to Bob, with the asset's symbol as the reference.
     pub(super) async fn new_payment(&self) -> QueuedRequest {
         let symbol = format!("C{:X}", self.rng.next_u64() >> 32);
         let description =
@@ -122,7 +123,7 @@ impl SharedKeyDesks {
         }
     }
 
-    /// Issues funds without any desk.
+    /// Issues funds from the bank to `trader`, bypassing the desks.
     pub(super) async fn fund(&self, trader: Trader, symbol: &str, units: i128) {
         let reference = format!("F-{}", self.rng.next_u64());
         self.issue_directly(Trader::Bank, &reference, (asset(symbol), trader, units)).await;
@@ -181,7 +182,7 @@ impl SharedKeyDesks {
         self.send_row_for_report(desk, route, payment, status).await?.instruction.map(|view| *view)
     }
 
-    /// Sends a file with one payment or sale.
+    /// Sends a trade file whose only row is a payment or a sale, and returns the desk's report on that row.
     pub(super) async fn send_row_for_report(
         &self,
         desk: usize,
@@ -237,7 +238,7 @@ impl SharedKeyDesks {
         response.ok()
     }
 
-    /// Reads an instruction as the approver.
+    /// Fetches an instruction from a desk, and records that the approver's token has seen it.
     pub(super) async fn read_as_approver(&self, desk: usize, payment: &QueuedRequest) -> Option<QueuedView> {
         self.call(desk, |engine| {
             let name = instruction_name(payment);

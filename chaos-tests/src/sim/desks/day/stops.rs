@@ -1,8 +1,9 @@
-//! The second phase of a settlement day, which stops payments at one desk, for example with a hold, and then tries
-//! every way to settle them anyway.
+//! The second phase of a settlement day simulation. It blocks payments at one desk, for example with a hold, and then
+//! tries to settle them by every other route.
 //!
-//! Each scenario has its own asset and reference. There is one invariant: once a desk confirms that it has shared a
-//! stop, the payment does not settle until the stop is lifted, and then it settles exactly once.
+//! Each scenario has its own asset and reference. All scenarios check one invariant: once a desk confirms that the
+//! block is recorded on the ledger, the payment does not settle until the block is lifted, and then it settles exactly
+//! once.
 
 use std::time::Duration;
 
@@ -45,9 +46,10 @@ impl SharedKeyDesks {
             for scenario in (1..=SCENARIO_COUNT).take_while(|_| self.world.first_violation_at().is_none()) {
                 let payment = &self.new_payment().await;
                 match self.rng.between(0..=14) {
-                    // This scenario runs last, because it leaves a single-node cluster.
+                    // Restore the ledger only in the last scenario, because a restore leaves a single-node cluster.
                     0..=3 if has_faults && scenario == SCENARIO_COUNT => Box::pin(self.restore_ledger(payment)).await,
-                    // This scenario runs last, because the others rely on old references.
+                    // Enable pruning only in the last scenario, because the other scenarios need the ledger to retain
+                    // old references.
                     4..=7 if has_faults && scenario == SCENARIO_COUNT => Box::pin(self.prune_markers(payment)).await,
                     0..=5 => Box::pin(self.stop_and_retry(payment, has_faults)).await,
                     6 => Box::pin(self.retry_at_stalled_desk(payment)).await,
@@ -105,7 +107,8 @@ impl SharedKeyDesks {
         self.expect_settled(&payment.reference, "after its stop was lifted").await;
     }
 
-    /// Stops an unfunded payment at the first desk, whose disk is copied just before. Returns when the stop is shared.
+    /// Queues an unfunded payment at the first desk, saves a copy of the desk's disk, and blocks the payment as `kind`
+    /// specifies. Returns once the block is recorded on the ledger.
     pub(super) async fn queue_and_stop(&self, payment: &QueuedRequest, kind: StopKind) {
         if matches!(kind, StopKind::MissingApproval | StopKind::UnseenAmendment) {
             self.configure(0, &settings_requiring_approval(payment)).await;
@@ -159,8 +162,8 @@ impl SharedKeyDesks {
         self.world.tally("a settlement despite a stop is reported");
     }
 
-    /// Restores the ledger from a backup that predates a stop's marker. The desk that wrote the marker must write it
-    /// again.
+    /// Holds or cancels a payment, and then restores the ledger from an earlier backup. Checks that the desk records
+    /// the hold or cancellation on the ledger again.
     async fn restore_ledger(&self, payment: &QueuedRequest) {
         let leader = self.venue.with_current(|incarnation| incarnation.cluster.leaders().first().copied());
         if self.venue.back_up(leader.unwrap_or(1)).await.is_none() {
@@ -179,8 +182,8 @@ impl SharedKeyDesks {
         self.world.tally("a stop outlasts a restore of the ledger");
     }
 
-    /// The second desk holds a lease, is suspended while the payment is put on hold, and receives the payment as it
-    /// resumes.
+    /// Checks that a lagging desk respects a hold. The second desk acquires a lease, is suspended while the first desk
+    /// holds the payment, and receives the payment as it resumes.
     async fn retry_at_stalled_desk(&self, payment: &QueuedRequest) {
         self.fund(Trader::Alice, &payment.reference, 200).await;
         self.send(1, Route::Immediate, &with_reference_prefix(payment, "W")).await;
@@ -256,8 +259,8 @@ impl SharedKeyDesks {
         self.expect_unsettled(payment, "after the loss of a file").await;
     }
 
-    /// Funds a swap's cash leg, which a later payment is also waiting for, before its securities leg. The swap must
-    /// still settle.
+    /// Checks that a swap settles when its cash leg is funded before its securities leg, even though a later payment is
+    /// waiting for the same cash.
     async fn fund_legs_separately(&self, payment: &QueuedRequest) {
         let security = self.new_payment().await;
         let swap = QueuedRequest {

@@ -20,16 +20,16 @@ use crate::sim::desks::hosts::DeskHost;
 use crate::sim::desks::orders::{Trader, asset};
 use crate::sim::world::{Simulation, TraceEvent};
 
-/// The tokens that write instructions.
+/// The names of the desk tokens that submit and amend instructions.
 pub(super) const AUTHOR_TOKENS: [&str; 2] = ["trading", "operations"];
-/// A token that only approves.
+/// The name of the desk token that is used only to approve instructions.
 pub(super) const APPROVER_TOKEN: &str = "checker";
-/// The only token with the right `administer`.
+/// The name of the only desk token that has the `administer` right.
 pub(super) const ADMINISTRATOR_TOKEN: &str = "admin";
 /// The pause before a call is repeated.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(400);
 
-/// A token that may do everything.
+/// A desk caller that is identified by its token name and may act for every party.
 #[derive(Debug)]
 pub(super) struct NamedCaller(pub(super) &'static str);
 
@@ -80,7 +80,7 @@ pub(super) struct DeskUsers {
     pub(super) desks: [DeskHost; 2],
     /// The machine on which the bank uses the SDK directly.
     pub(super) wallet: DeskHost,
-    /// Whether a transaction may have the trades of more than two parties.
+    /// Whether one transaction may net the trades of more than two parties.
     pub(super) allows_multilateral_netting: bool,
     pub(super) model: Arc<Mutex<DayModel>>,
 }
@@ -201,8 +201,8 @@ impl DeskUsers {
     }
 }
 
-/// Executes a step on the engine. With `sends_twice`, submits a new instruction twice concurrently and returns the more
-/// successful result.
+/// Executes a step on the desk engine. If `sends_twice` is set, a new instruction is submitted twice concurrently, and
+/// a success or an unknown outcome is returned in preference to a refusal.
 async fn execute_step(
     engine: Arc<Engine>,
     token: &'static str,

@@ -24,8 +24,8 @@ impl DayModel {
         }
     }
 
-    /// Checks that the desk was allowed to accept a step. Earlier steps that received no response have finished by
-    /// then.
+    /// Checks a desk's confirmation of `step` against the model. The confirmation implies that earlier steps without a
+    /// response have finished.
     pub(super) fn check_confirmation(
         &mut self,
         start: CallStart,
@@ -45,7 +45,7 @@ impl DayModel {
         self.check_view(start, view);
     }
 
-    /// Checks the reason of a refusal, after which the step must have no effect.
+    /// Checks that the desk refused `step` for a valid reason, and that the step had no effect.
     pub(super) fn check_refusal(
         &mut self,
         start: CallStart,
@@ -117,7 +117,8 @@ impl DayModel {
                 !has_settled && expires_after_first_day && self.current_day_range()[1] > CalendarDay::First
             }
             QueuedState::Settling => true,
-            // a seller learns from its journal that its offer was accepted
+            // A trade between two desks may still appear unmatched after it settles, because the seller learns of the
+            // acceptance from its journal.
             QueuedState::Unmatched => may_be_open && !(start.had_settled && instruction.original.is_in_house()),
             QueuedState::OnHold => may_be_open && (!start.had_settled || self.may_have_gaps),
             QueuedState::AwaitingApproval | QueuedState::NotDue | QueuedState::LackingFunds => {

@@ -1,4 +1,5 @@
-//! Simulated snapshots. Each is one file: the rows in borsh, and a trailer of fixed length that describes their corruption.
+//! Simulated snapshots. Each snapshot is one file, with the Borsh-encoded rows followed by a fixed-length trailer that
+//! records any injected corruption.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,7 +18,7 @@ use crate::sim::disk::Corruption;
 pub(super) const CONTENT_FILE: &str = "content";
 const TRAILER_BYTES: usize = 32;
 
-/// A copy of all rows at one time.
+/// A simulated snapshot: a point-in-time copy of all table rows.
 #[derive(Debug)]
 pub(super) struct SimSnapshot {
     manifest: Manifest,
@@ -25,7 +26,7 @@ pub(super) struct SimSnapshot {
     is_discarded: AtomicBool,
 }
 
-/// The file of a snapshot with these rows, without corruption.
+/// Encodes `rows` as the content of an uncorrupted snapshot file.
 pub(super) fn encode<'a>(rows: impl Iterator<Item = (&'a (Table, Bytes), &'a Bytes)>) -> Bytes {
     let rows: Vec<(&str, &[u8], &[u8])> = rows.map(|((table, key), value)| (table.name(), &**key, &**value)).collect();
     borsh::to_vec(&(rows, [0_u8; TRAILER_BYTES])).expect("encoding into memory cannot fail").into()
@@ -70,7 +71,8 @@ impl SimSnapshot {
         corruption_in(&self.content())
     }
 
-    /// Returns the snapshot as a new process or a copy of the disk would find it, without its discarded flag.
+    /// Returns a copy of the snapshot with `is_discarded` cleared, because that flag does not survive a restart or a
+    /// disk copy.
     pub(super) fn reopened(&self) -> Self {
         Self {
             manifest: self.manifest.clone(),

@@ -1,4 +1,5 @@
-//! The simulated volume of a store. Each step of a replacement counts as a write, so the disk can fail between any two.
+//! Implements `KvVolume`, through which a node opens and replaces its tables, for the simulated disk. Each step of a
+//! replacement counts as a write, so the disk can fail between any two steps.
 
 use std::sync::Arc;
 
@@ -29,7 +30,7 @@ impl KvVolume for KvMedium {
     fn promote_staged(&self) -> Result<(), StorageFault> {
         self.conditions.check_write(&self.name)?;
         let staged = self.state().staged.take().expect("only a staged store is promoted");
-        // closing a store makes its writes durable
+        // Include the staged store's unsynced rows, because closing a store makes its writes durable.
         let rows = staged.state().visible_rows.clone();
         self.state().replace(rows, None);
         self.world.tally("tables are repaired");
