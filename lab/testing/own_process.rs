@@ -6,8 +6,8 @@ use std::{env, thread};
 
 const CHILD: &str = "SERIATIM_TEST_OWN_PROCESS";
 
-/// Whether the calling test is alone in its process. If it is not, this function runs the test in a child process and requires
-/// it to pass, and the caller must return.
+/// Returns `true` if the calling test is the only test in its process. Otherwise, reruns the test in a child process,
+/// asserts that it passes, and returns `false`, after which the caller must return.
 pub(crate) fn is_alone_or_rerun() -> bool {
     if env::var_os(CHILD).is_some() || env::var("NEXTEST_EXECUTION_MODE").is_ok_and(|mode| mode == "process-per-test") {
         return true;

@@ -1,15 +1,15 @@
 //! Converts a Bitcoin block into a workload of ledger transactions, preserving the block's fan-in, fan-out, values and
 //! dependency chains.
 //!
-//! A block does not contain everything, so some of it is derived:
+//! A Bitcoin block does not contain all the data that the ledger needs, so the conversion follows these rules:
 //! * Each script is a party whose key is derived from the script. The scripts of earlier blocks' outputs are not in the block,
 //!   so these outputs belong to a party derived from the outpoint.
-//! * Outputs of earlier blocks are issued first. Together they have the value that the spending transaction's outputs need
-//!   beyond its inputs from this block, but at least one unit each. The remainder is the fee, which a collector receives.
+//! * Outputs of earlier blocks are issued first. Their values cover the spending transaction's outputs minus its inputs
+//!   from this block, with at least one unit each. Any surplus is the fee, which is paid to a fee collector party.
 //! * The coinbase issues its outputs.
-//! * Outputs of value zero hold nothing and are left out (mostly data carriers).
-//! * A transaction beyond our limits is split: its inputs are first merged into partial sums, and its outputs are paid in
-//!   several steps.
+//! * Zero-value outputs (mostly data carriers) are omitted.
+//! * A transaction with too many inputs or outputs for the ledger is split: its inputs are first merged into partial
+//!   sums, and its outputs are paid in several steps.
 
 use std::collections::BTreeMap;
 
@@ -22,12 +22,12 @@ use ledger::transaction::SupplyChange;
 use ledger::view::LiveOutput;
 use ledger::{AssetType, Body, Contract, Input, Intent, Movements, Party, Position, Quantity, Signature, Unlock};
 
-/// Maximum number of inputs per transaction: about 100 KiB, with one signer each.
+/// The maximum number of inputs per transaction. With one signer per input, the transaction is about 100 KiB.
 const INPUTS_MAX: usize = 400;
-/// Maximum number of outputs per transaction: about 100 KiB.
+/// The maximum number of outputs per transaction. At this limit, the transaction is about 100 KiB.
 const OUTPUTS_MAX: usize = 800;
 
-/// The reason why a file cannot be replayed.
+/// An error from decoding a Bitcoin block or converting it into ledger transactions.
 #[derive(Debug, thiserror::Error)]
 pub enum BlockFault {
     /// The file is not a Bitcoin block.
@@ -50,30 +50,31 @@ pub struct PlannedTransaction {
     pub parents: Vec<usize>,
 }
 
-/// A block as transactions of this ledger.
+/// A Bitcoin block converted into ledger transactions that are ready to submit.
 #[derive(Debug, Clone)]
 pub struct BlockPlan {
     /// The transactions that issue the outputs of earlier blocks. They must all commit first, in any order.
     pub funding: Vec<SignedTransaction>,
-    /// The block's transactions, in its order.
+    /// The converted transactions, in the order of the Bitcoin block.
     pub transactions: Vec<PlannedTransaction>,
-    /// The asset that stands for bitcoin.
+    /// The ledger asset that represents bitcoin.
     pub asset: AssetType,
-    /// The total supply at the end.
+    /// The asset's total supply after all planned transactions have committed.
     pub supply: Quantity,
-    /// The shape of the block's graph.
+    /// Statistics of the block's transaction graph, such as its depth and width.
     pub shape: GraphShape,
 }
 
-/// Decodes a block.
+/// Decodes a Bitcoin block from its consensus serialisation.
 pub fn parse(bytes: &[u8]) -> Result<Block, BlockFault> {
     Ok(deserialize(bytes)?)
 }
 
-/// Creates the plan. Different values of `run` give different parties for the same block; `context` provides fresh nonces.
+/// Converts a Bitcoin block into signed ledger transactions. The parties' keys are derived from `run_id`, so that runs
+/// do not share parties. `context` must provide a fresh nonce on each call.
 ///
 /// # Errors
-/// If the values overflow.
+/// If the block's output values overflow.
 pub fn plan(block: &Block, run: u64, context: impl FnMut() -> Context) -> Result<BlockPlan, BlockFault> {
     let values = external_values(block)?;
     let mut planner = BlockPlanner::new(run, context);
@@ -95,7 +96,7 @@ pub fn plan(block: &Block, run: u64, context: impl FnMut() -> Context) -> Result
     })
 }
 
-/// The shape of the block's own graph.
+/// Computes statistics of the original Bitcoin transaction graph, such as its depth and width.
 fn shape(block: &Block) -> GraphShape {
     let mut shape = GraphShape { transactions: block.txdata.len(), ..GraphShape::default() };
     let mut level_of: BTreeMap<Txid, usize> = BTreeMap::new();
@@ -159,7 +160,8 @@ fn divide_evenly(total: i128, outpoints: Vec<OutPoint>) -> Result<Vec<(OutPoint,
     Ok(outpoints.into_iter().enumerate().map(|(position, outpoint)| (outpoint, share(position))).collect())
 }
 
-/// An output in the plan: our position, its owner's key, and the planned transaction that creates it (`None` for funding).
+/// An output of a planned transaction, with its owner's key and the index of that transaction. The index is `None` for
+/// the output of a funding transaction.
 #[derive(Clone)]
 struct PlannedOutput {
     output: LiveOutput,
@@ -228,7 +230,7 @@ impl<C: FnMut() -> Context> BlockPlanner<C> {
         let sources: Vec<PlannedOutput> =
             transaction.input.iter().filter_map(|input| self.unspent.remove(&input.previous_output)).collect();
         if sources.is_empty() && targets.is_empty() {
-            // The transaction moved only outputs of zero value.
+            // Skip this transaction, because all its inputs and outputs have zero value.
             return Ok(());
         }
         let sources = self.merge_inputs(id, sources)?;
@@ -247,7 +249,7 @@ impl<C: FnMut() -> Context> BlockPlanner<C> {
         Ok(())
     }
 
-    /// Merges inputs into one until the rest fits into a single transaction.
+    /// Adds transactions that merge `sources` until at most `INPUTS_MAX` outputs remain, and returns those outputs.
     fn merge_inputs(&mut self, id: Txid, mut sources: Vec<PlannedOutput>) -> Result<Vec<PlannedOutput>, BlockFault> {
         let gatherer = derive_key(self.run, b"gather", id.to_string().as_bytes());
         while sources.len() > INPUTS_MAX {
@@ -264,8 +266,8 @@ impl<C: FnMut() -> Context> BlockPlanner<C> {
         Ok(sources)
     }
 
-    /// Pays the targets from the sources. If there are too many targets for one transaction, the remaining value is
-    /// carried to the next transaction.
+    /// Adds transactions that spend `sources` and create the outputs in `targets`. If there are too many outputs for
+    /// one transaction, the remaining value is carried to the next transaction.
     fn pay_outputs(
         &mut self,
         id: Txid,

@@ -11,18 +11,18 @@ use crate::strategies::report::FigureRow;
 pub struct Comparison {
     /// The name of the contention strategy.
     pub strategy: String,
-    /// The name of the figure.
+    /// The name of the measured metric, such as throughput.
     pub figure: String,
-    /// The unit of the values.
+    /// The unit of `before` and `after`.
     pub unit: String,
     /// Median of the earlier reports; `None` if they do not contain the figure.
     pub before: Option<f64>,
     /// Median of the later reports; `None` if they do not contain the figure.
     pub after: Option<f64>,
-    /// The later median divided by the earlier one.
+    /// The ratio `after / before`. `None` if either median is missing or `before` is zero.
     pub ratio: Option<f64>,
-    /// Lowest and highest ratio between any later and any earlier value. The values are those of the reports, or the samples of a
-    /// report if it is the only one. `None` if both sides have just one value.
+    /// The lowest and highest ratio of any later value to any earlier value. Each report contributes one value, but a
+    /// side with a single report contributes that report's samples. `None` if both sides have only one value.
     pub spread: Option<(f64, f64)>,
 }
 
@@ -51,7 +51,7 @@ type FigureKey = (String, String);
 /// The values of one figure in either the earlier or the later set of reports.
 #[derive(Debug, Clone, Default)]
 struct FigureValues {
-    /// One value per report.
+    /// The figure's measured value in each report.
     measured: Vec<f64>,
     /// The samples of all reports.
     samples: Vec<f64>,
@@ -81,7 +81,7 @@ fn values_by_figure(
     values
 }
 
-/// The middle value, or the mean of the two middle ones.
+/// Returns the median of `values`, or `None` if the slice is empty.
 pub(crate) fn median(values: &[f64]) -> Option<f64> {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);

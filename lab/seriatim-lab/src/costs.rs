@@ -1,4 +1,5 @@
-//! A node whose gateway delays submissions by a cost model, so that benchmarks reproduce what the model predicts.
+//! Delays submissions at a node's gateway according to a cost model, so that benchmarks can reproduce the model's
+//! predictions.
 
 use bytes::Bytes;
 use client::strategy::{Cost, CostModel, WorkClock};

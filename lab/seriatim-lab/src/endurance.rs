@@ -35,7 +35,7 @@ use report::{EnduranceReport, ResourceSample};
 
 /// The default offered load, as a fraction of the measured peak throughput.
 const PEAK_LOAD_FRACTION: f64 = 0.5;
-/// The resolution with which pauses are measured.
+/// How often the settlement counter is polled to detect pauses, during which nothing settles.
 const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long the ledger is filled between two checks of its size.
 const FILL_STEP_DURATION: Duration = Duration::from_secs(3);
@@ -185,7 +185,8 @@ fn ensure_no_problems(trade_result: TradingSummary) -> anyhow::Result<TradingSum
     }
 }
 
-/// Starts to settle at a fixed rate. Returns the meter, the end of the warm-up, and the task that settles.
+/// Starts a load of `rate` settlements per second. Returns the [`Meter`] that records it, the time at which the warm-up
+/// ends, and the load generator's task.
 fn start_open_loop(
     market: Market,
     clients: &[Client],
@@ -217,7 +218,8 @@ async fn open_market(client: &Client, pairs: usize, settlements_per_transaction:
     Ok(Market::open(client, options).await?)
 }
 
-/// Settles as fast as the cluster can. Returns the meter and the committed transactions.
+/// Runs a closed-loop load at the cluster's maximum rate. Returns the measurements and the ids of the committed
+/// transactions.
 async fn run_closed_loop(
     clients: &[Client],
     pairs: usize,
@@ -243,8 +245,8 @@ async fn run_under_load(
     let end = started_at + plan.duration;
     let (processes, watched) = watch::channel(cluster.monitored_processes());
     let mut completed_operations = Vec::new();
-    // Observe in a separate task, because a maintenance operation that blocks this task would look like a pause of the
-    // ledger.
+    // Monitor the load in a separate task. Otherwise, a maintenance operation that blocks this task would be recorded
+    // as a pause in settlement.
     let (observer_meter, mut observer_report) = (Arc::clone(&meter), std::mem::take(report));
     let observer = tokio::spawn(async move {
         let _until_the_end =
@@ -271,7 +273,7 @@ async fn run_under_load(
     Ok(())
 }
 
-/// Records the longest time without a settlement, and the memory and disk of every process.
+/// Records the longest time without a settlement, and samples the memory and disk usage of every process.
 async fn observe(
     meter: &Meter,
     watched: &watch::Receiver<Vec<MonitoredProcess>>,

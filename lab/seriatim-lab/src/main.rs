@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use tikv_jemallocator::Jemalloc;
 
-/// The same allocator as that of `seriatim`.
+/// Uses jemalloc as the global allocator, to match the `seriatim` binary.
 #[global_allocator]
 static ALLOCATOR: Jemalloc = Jemalloc;
 

@@ -10,7 +10,7 @@ use crate::linear_fit::FittedLine;
 pub enum ProveWorkload {
     /// Two parties exchange positions of different assets.
     Swaps,
-    /// A position is split into two.
+    /// Each transaction splits one position into two, like a payment with change.
     Payments,
     /// A position is split into eight.
     Splits,
@@ -18,9 +18,9 @@ pub enum ProveWorkload {
     Merges,
     /// Up to six positions of two assets are netted.
     Nets,
-    /// Up to 16 positions of random assets in random order, like the transactions in which a desk batches settlements.
+    /// Each transaction spends up to 16 positions of random assets in random order, like a desk's batched settlements.
     Batches,
-    /// Swaps, payments, splits, merges and nets together.
+    /// A random mix of swaps, payments, splits, merges and netting transactions.
     Mixed,
 }
 
@@ -55,7 +55,7 @@ pub enum ProvingMode {
     ColdCache,
     /// One incremental solver whose pattern cache was filled by a previous run over the same transactions.
     WarmCache,
-    /// Only the linear checker, without a solver.
+    /// Runs only the linear checker, which replays the transactions without a solver.
     Checker,
 }
 
@@ -92,13 +92,14 @@ pub struct ProveRow {
     pub seconds: f64,
     /// Transactions per second of CPU time.
     pub transactions_per_second: f64,
-    /// Speed relative to a fresh solver per chunk, if that was measured.
+    /// The speed-up over [`ProvingMode::FreshSolver`], which creates a new solver for every chunk. `None` if this row
+    /// has no such baseline.
     pub times_faster_than_fresh: Option<f64>,
     /// Resident memory after the measurement, in MiB.
     pub resident_mib: f64,
-    /// Number of obligations whose pattern was in the cache.
+    /// The number of proof obligations whose pattern was already in the cache.
     pub pattern_hits: u64,
-    /// Number of obligations whose pattern had to be proved.
+    /// The number of proof obligations whose pattern was not cached and had to be proved.
     pub pattern_misses: u64,
     /// Number of queries to the solver.
     pub solver_checks: u64,
@@ -112,7 +113,7 @@ pub struct ProveRow {
 pub struct TimeFit {
     /// The proving mode that was measured.
     pub proving_mode: ProvingMode,
-    /// Microseconds for each additional transaction.
+    /// The slope of the fitted line: the proving time per additional transaction, in microseconds.
     pub micros_per_transaction: f64,
     /// The fixed cost, in microseconds.
     pub constant_micros: f64,
@@ -136,7 +137,7 @@ pub struct BlockResults {
 /// The cost of proving a ledger's recorded evidence, in single-thread CPU time, excluding networking.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct RecordedCosts {
-    /// Number of batches in the file.
+    /// The number of batches in the evidence file.
     pub batches: usize,
     /// The number of transactions in the recorded batches.
     pub transactions: usize,
@@ -168,15 +169,15 @@ pub struct ProveReport {
     pub solver: String,
     /// One row for each measurement.
     pub rows: Vec<ProveRow>,
-    /// For each fitted proving mode, how time grows with the number of transactions.
+    /// Linear fits of proving time against the number of transactions, at most one per proving mode.
     pub fits: Vec<TimeFit>,
     /// How memory use grows with the number of transactions.
     pub memory_fit: Option<MemoryFit>,
-    /// Always empty. The field remains for programs that read the JSON report.
+    /// An obsolete list that is always empty. It remains in the JSON report for backward compatibility.
     pub older: [(); 0],
-    /// The results for a block, if one was given.
+    /// The results of proving the Bitcoin block given with `--block`, if any.
     pub block: Option<BlockResults>,
-    /// The results for recorded evidence, if it was given.
+    /// The cost of proving the recorded evidence given with `--evidence`, if any.
     pub recorded: Option<RecordedCosts>,
     /// Number of transactions proved in all rows.
     pub transactions: u64,
@@ -203,7 +204,7 @@ impl ProveReport {
     }
 }
 
-/// Growth of memory with the number of transactions, fitted like [`TimeFit`].
+/// A linear fit of memory use against the number of transactions that minimises the squared relative errors.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct MemoryFit {
     /// The memory needed for each additional transaction, in bytes. Includes the transaction's evidence, its share of

@@ -17,9 +17,9 @@ use bench::meter::Meter;
 /// The order in which a block's transactions are submitted, and by how many clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplayOrder {
-    /// One client, in the block's order.
+    /// A single client submits the transactions in the order of the Bitcoin block.
     Block,
-    /// Several clients, each with a share of the shuffled transactions.
+    /// The transactions are shuffled and divided among several concurrent clients.
     Shuffled {
         /// Number of clients.
         clients: usize,
@@ -28,10 +28,10 @@ pub enum ReplayOrder {
     },
 }
 
-/// The result of a replay.
+/// The result of submitting a converted Bitcoin block to the ledger.
 #[derive(Debug)]
 pub struct BlockReplay {
-    /// The committed transactions, including the funding.
+    /// The ids of all committed transactions, including the funding transactions that issue the block's inputs.
     pub acknowledged: Vec<TransactionId>,
     /// Descriptions of the transactions that did not commit.
     pub problems: Vec<String>,
@@ -39,7 +39,7 @@ pub struct BlockReplay {
     pub elapsed: Duration,
 }
 
-/// Replays the plan over these connections.
+/// Submits the converted Bitcoin block in `plan` through `connections`, starting with its funding transactions.
 pub async fn replay(connections: &[Client], plan: &BlockPlan, order: ReplayOrder, meter: &Arc<Meter>) -> BlockReplay {
     let submitters: Vec<(Client, Submitter)> = connections
         .iter()
@@ -76,7 +76,8 @@ impl BlockReplay {
     }
 }
 
-/// Starts one task per client. Each transaction has a flag that is set once it has committed or failed.
+/// Spawns one submitting task per client. The tasks share a completion flag for each transaction, so that a transaction
+/// can wait for the transactions that create its inputs.
 fn spawn_workers(
     submitters: &[(Client, Submitter)],
     plan: &BlockPlan,

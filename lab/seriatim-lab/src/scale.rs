@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use bench::report::Report;
 
-/// Offered loads, in percent of the rate that a closed loop reaches.
+/// The offered loads to measure, as percentages of the cluster's closed-loop throughput.
 const OFFERED_LOADS_PERCENT: [u32; 6] = [25, 50, 75, 100, 150, 200];
 /// The upper limit of the concurrency sweep, which doubles the number of settlements in flight with each run.
 const IN_FLIGHT_MAX: u32 = 4_096;
@@ -17,7 +17,7 @@ const NODE_COUNTS: [u8; 5] = [1, 2, 3, 4, 5];
 /// The numbers of validator processes to measure. With zero validators, the nodes validate transactions themselves.
 const VALIDATOR_COUNTS: [u8; 5] = [0, 1, 2, 3, 4];
 
-/// The parameter that a run varies.
+/// The parameter that a run of the scaling benchmark varies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Sweep {
@@ -30,7 +30,7 @@ pub enum Sweep {
     },
     /// Varies the number of settlements in flight, in a closed loop.
     InFlight {
-        /// The number of pairs that trade at once.
+        /// The number of trading pairs (a buyer and a seller) that settle concurrently.
         pairs: u32,
     },
     /// Varies the number of voting nodes, in a closed loop.
@@ -39,7 +39,7 @@ pub enum Sweep {
     Validators,
 }
 
-/// The parameters of one run.
+/// The parameters of one run of the scaling benchmark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ScaleStep {
     /// The parameter that this run varies.
@@ -50,7 +50,7 @@ pub struct ScaleStep {
     pub validators: u8,
 }
 
-/// The results of one run.
+/// The results of one run of the scaling benchmark.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct SweepPoint {
     /// The parameter that this run varied.
@@ -60,19 +60,19 @@ pub struct SweepPoint {
     pub report: Report,
 }
 
-/// The results of all runs.
+/// The report of `bench scale`, with the results of all its runs.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct ScaleReport {
     /// The name of the benchmark.
     pub workload: String,
-    /// Settlements per second that the closed loop reached.
+    /// The cluster's peak throughput in settlements per second, measured by the first, closed-loop run.
     pub capacity_settlements_per_second: f64,
-    /// The runs, in the order in which they were made.
+    /// The results of each run, in execution order.
     pub points: Vec<SweepPoint>,
 }
 
-/// Returns the runs of all sweeps, with the given cluster size as the baseline. The first run measures the capacity,
-/// from which the offered loads are derived.
+/// Returns the parameters of every run of the scaling benchmark, with the given cluster size as the baseline. The first
+/// run measures the capacity, from which the offered loads are derived.
 #[must_use]
 pub fn sweep_steps(nodes: u8, validators: u8) -> Vec<ScaleStep> {
     let capacity = ScaleStep { sweep: Sweep::Capacity, nodes, validators };
@@ -96,7 +96,7 @@ pub fn offered_rate(percent: u32, committed: u64, duration: Duration) -> u32 {
 }
 
 impl ScaleReport {
-    /// A report without any runs.
+    /// Creates an empty report.
     #[must_use]
     pub fn new() -> Self {
         Self { workload: "bench scale".to_owned(), capacity_settlements_per_second: 0.0, points: Vec::new() }

@@ -5,8 +5,9 @@
 //! ```text
 //! Scenario ─► Participants (with assets) ─► load ─► ScenarioResult ─► FigureRow (model and measured) ─► StrategiesReport
 //! ```
-//! A settlement consists of two transactions: a proposal, which locks the counterparty's cash, and one by the hot party, which
-//! accepts and settles. The counterparty uses bookkeeping under a grant, so that proposals never limit the result.
+//! A settlement consists of two transactions. The buyer's proposal locks its cash, and then the seller (the "hot
+//! party", whose position is contended) accepts and settles. The buyer uses the bookkeeping strategy under a grant, so
+//! that proposals never limit throughput.
 
 pub mod sizes;
 pub mod testbed;
@@ -24,14 +25,14 @@ use client::strategy::StrategyConfig;
 
 use sizes::SizeDistribution;
 
-/// The load and the strategy of one measurement.
+/// The workload and the contention strategy of one benchmark run.
 #[derive(Debug, Clone)]
 pub struct Scenario {
     /// The scenario's name in reports.
     pub name: String,
     /// The strategy under test.
     pub strategy: StrategyConfig,
-    /// The number of hot (contended) parties that share the load, each with one position and its own strategy instance.
+    /// The number of sellers that share the load, each with one contended position and its own strategy instance.
     pub parties: usize,
     /// Number of proposals per transaction.
     pub proposals_per_transaction: usize,
@@ -54,7 +55,7 @@ pub enum ArrivalPattern {
     ClosedLoop {
         /// Number of requests in flight.
         in_flight: usize,
-        /// Time before the measurement, excluded from every figure.
+        /// How long the load runs before the measurement starts.
         warm_up: Duration,
         /// Duration of the measurement.
         duration: Duration,
@@ -63,7 +64,7 @@ pub enum ArrivalPattern {
     OpenLoop {
         /// Settlements per second.
         rate: u32,
-        /// Time before the measurement, excluded from every figure.
+        /// How long the load runs before the measurement starts.
         warm_up: Duration,
         /// Duration of the measurement.
         duration: Duration,
@@ -71,7 +72,7 @@ pub enum ArrivalPattern {
 }
 
 impl Scenario {
-    /// Creates a scenario in which one hot party sells one unit per settlement, and proposals use the strategy's batch
+    /// Creates a scenario in which a single seller sells one unit per settlement. Proposals use the strategy's batch
     /// size.
     #[must_use]
     pub fn new(name: impl Into<String>, strategy: StrategyConfig, load: ArrivalPattern) -> Self {
@@ -79,7 +80,7 @@ impl Scenario {
         Self { name: name.into(), strategy, parties: 1, proposals_per_transaction, load, sizes: SizeDistribution::One }
     }
 
-    /// Sets the number of hot parties.
+    /// Sets the number of sellers that share the load.
     #[must_use]
     pub fn with_parties(self, parties: usize) -> Self {
         Self { parties, ..self }

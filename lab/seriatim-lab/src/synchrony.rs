@@ -1,8 +1,8 @@
-//! Benchmarks of parallel batches: throughput by batch size, scaling with threads and validators,
-//! latency of a single transaction, parallel against serial, and the dependency analysis on its own.
+//! Benchmarks the parallel execution of batches. Measures throughput by batch size, scaling with threads and
+//! validators, single-transaction latency, the speed-up over serial execution, and the cost of dependency analysis.
 //!
-//! A batch consists of settlements that arrive at once, each in its own transaction, under one grant. They do not conflict,
-//! and all refer to one contract. The batch ends with the last outcome, and is proved when a prover's attestation of it is in
+//! Here, a batch is a set of non-conflicting settlements that are submitted at once, one per transaction, and that all
+//! refer to the same grant. A batch is complete when its last outcome arrives, and proved when its attestation is in
 //! the ledger.
 
 use std::hint::black_box;
@@ -33,7 +33,8 @@ const ANALYSIS_BATCH_SIZES: [usize; 5] = [10, 100, 1_000, 10_000, 100_000];
 /// The conflict rates to measure: the percentage of transactions that spend an output created by another transaction in
 /// the batch.
 const CONFLICT_PERCENT: [usize; 3] = [0, 5, 50];
-/// Each analysis is repeated until this many transactions are analysed in total; the fastest run counts.
+/// The target number of transactions to analyse per measurement, which determines how often a batch's dependency
+/// analysis is repeated. The fastest repetition is reported.
 const ANALYSED_TRANSACTIONS_TOTAL: usize = 400_000;
 /// Batch sizes for the measurement of throughput.
 const THROUGHPUT_BATCH_SIZES: [usize; 4] = [10, 100, 1_000, 10_000];
@@ -41,7 +42,7 @@ const THROUGHPUT_BATCH_SIZES: [usize; 4] = [10, 100, 1_000, 10_000];
 const PROOF_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time between two queries for the progress of proofs.
 const PROOF_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Batch sizes for the comparison of parallel and serial.
+/// The batch sizes at which parallel settlement is compared with serial settlement.
 const SERIAL_COMPARISON_BATCH_SIZES: [usize; 3] = [50, 100, 200];
 /// The number of transactions submitted one at a time to measure latency.
 const LATENCY_SAMPLE_COUNT: usize = 300;
@@ -201,7 +202,7 @@ pub async fn measure_throughput_by_batch_size(
     Ok(())
 }
 
-/// Measures batches in parallel, and the same settlements one after another.
+/// Times equal numbers of settlements in parallel and one at a time, and reports the speed-up.
 pub async fn compare_parallel_with_serial(
     testbed: &Testbed,
     report: &mut StrategiesReport,
@@ -236,7 +237,8 @@ pub async fn compare_parallel_with_serial(
     Ok(())
 }
 
-/// Measures the latency of single transactions on an idle ledger, with one call each and through the batching pipeline.
+/// Measures the latency of single transactions on an idle ledger, first submitted directly and then through the
+/// batching [`Submitter`].
 ///
 /// # Errors
 /// If the ledger refuses a transaction.
@@ -366,8 +368,9 @@ pub async fn measure_saturated_throughput(
     Ok(rate)
 }
 
-/// Reports speed-up and efficiency by the count of `resource`, such as threads or validators, relative to the first
-/// entry. `efficiency_min`, if set, is the efficiency required of the last entry.
+/// Adds the speed-up and scaling efficiency of each (resource count, throughput) pair in `rates` to the report,
+/// relative to the first pair. `resource` names the scaled resource, such as threads. `efficiency_min`, if set, is the
+/// efficiency required of the last pair.
 pub fn report_scaling(
     resource: &str,
     rates: &[(usize, f64)],

@@ -95,7 +95,8 @@ impl Service for OutdatedValidator {
     fn accept(&self, _: Method, _: Duplex) {}
 }
 
-/// Starts a validator that refuses the request version for signing policies. It runs until the test ends.
+/// Starts a validator that behaves like a release without signing policies, and refuses every request that uses them.
+/// It runs until the test ends.
 pub async fn start_outdated_validator(ledger: &str, key: &Key, nodes: &[String]) {
     let (identity, secret) =
         (LedgerIdentity { cluster: ClusterId::of_name(ledger), group: 0 }, key.signing_key().clone());

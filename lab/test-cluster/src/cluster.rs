@@ -24,7 +24,8 @@ pub use crate::clients::{
 };
 
 pub const CLUSTER: &str = "test";
-/// The setting that makes elections rare: a busy machine can stall a node for longer than the default timeout.
+/// The environment variable and value for a long election timeout. It avoids spurious elections when a busy machine
+/// stalls a node for longer than the default timeout.
 pub const LONG_ELECTION_TIMEOUT: (&str, &str) = ("SERIATIM_ELECTION_TIMEOUT_MS", "3000");
 
 pub struct TestCluster {
@@ -32,7 +33,7 @@ pub struct TestCluster {
     nodes: BTreeMap<NodeId, RunningNode>,
     /// The gRPC and HTTP addresses of each node, which stay reserved while the node is stopped.
     sockets: BTreeMap<NodeId, (SocketAddr, SocketAddr)>,
-    /// Whether `--members` lists the other nodes.
+    /// Whether nodes are started with every member's address in the `--members` setting.
     lists_members: bool,
     /// The CA that secures every connection, if there is one.
     authority: Option<Authority>,
@@ -86,7 +87,7 @@ impl TestCluster {
         cluster
     }
 
-    /// Waits until every running node knows a leader and this many node keys.
+    /// Waits until every running node knows a leader and has at least `key_count` node keys in its configuration.
     pub async fn wait_for_keys(&self, keys: usize) {
         for node in self.nodes.values() {
             wait_for_leader(node).await;
@@ -112,7 +113,8 @@ impl TestCluster {
     /// Starts a node without waiting for readiness, applying `edit` to its configuration for this start only.
     pub async fn spawn_node_with(&mut self, node: NodeId, edit: impl Fn(&mut NodeConfig)) {
         self.sockets.entry(node).or_insert_with(reserve_sockets);
-        // a thread of this process may still be closing the stopped node's sockets and disks
+        // Retry if the port or data directory is in use, because another thread may still be shutting down the node's
+        // previous instance.
         let is_closing = |fault: &str| ["cannot listen on", "is in use by process"].iter().any(|it| fault.contains(it));
         let started = eventually(|| async {
             let mut config = self.config(node);
@@ -149,7 +151,7 @@ impl TestCluster {
         settings.try_into().unwrap()
     }
 
-    /// Issues a certificate of the cluster's CA.
+    /// Issues a TLS certificate for `role`, signed by the cluster's CA.
     pub fn issue_certificate(&self, role: Role, file_name: &str) -> IssuedCertificate {
         let authority = self.authority.as_ref().unwrap();
         authority
@@ -218,18 +220,18 @@ impl TestCluster {
         wait_for_leader(any_node).await
     }
 
-    /// A node that is not the leader.
+    /// Returns the id of a running node that is not the leader.
     pub async fn follower(&self) -> NodeId {
         let leader = self.leader().await;
         self.nodes.keys().copied().find(|node| *node != leader).unwrap()
     }
 
-    /// A client that uses all nodes.
+    /// Returns a client that is configured with the addresses of all nodes.
     pub fn client(&self) -> Client {
         long_deadline_client(&self.access(None)).connect().unwrap()
     }
 
-    /// A client that uses one node.
+    /// Returns a client that connects only to `node`.
     pub fn client_of(&self, node: NodeId) -> Client {
         long_deadline_client(&self.access(None).only(self.address(node).as_str())).connect().unwrap()
     }
@@ -242,14 +244,14 @@ impl TestCluster {
         AdminClient::connect(format!("http://{}", self.address(node))).await.unwrap()
     }
 
-    /// The keys that sign heads.
+    /// Returns the public keys with which the nodes sign ledger heads.
     pub fn node_keys(&self) -> Vec<Party> {
         let any_node = self.nodes.values().next().unwrap();
         any_node.replica().state().configuration().nodes.values().copied().collect()
     }
 }
 
-/// A gRPC and an HTTP address, which stay reserved while their node is stopped.
+/// Reserves a node's gRPC and HTTP addresses, which stay reserved while the node is stopped.
 fn reserve_sockets() -> (SocketAddr, SocketAddr) {
     let addresses = free_addresses(2);
     (addresses[0], addresses[1])

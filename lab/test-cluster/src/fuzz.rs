@@ -56,7 +56,7 @@ pub fn between_nodes(bytes: &[u8]) {
     assert_round_trip::<Handshake>(bytes);
     let identity = LedgerIdentity { cluster: ClusterId::of_name("test"), group: 0 };
     if let Ok(request) = ValidateRequest::decode(&Bytes::copy_from_slice(bytes)) {
-        // Decoding drops the optional prefix that names the ledger.
+        // Compare the encodings without the optional ledger identity prefix, which decoding discards.
         let plain = request.encode();
         let lengths = [plain.len(), ValidateRequest::for_ledger(&identity, &plain).len()];
         assert!(bytes.ends_with(&plain) && lengths.contains(&bytes.len()), "{request:?}");
@@ -72,7 +72,7 @@ pub fn between_nodes(bytes: &[u8]) {
     }
 }
 
-/// Decodes every message of the public services, and converts its fields.
+/// Fuzzes the decoding of the public gRPC services' messages, and the conversion of their fields to domain types.
 pub fn messages(bytes: &[u8]) {
     fn decode_and_convert<T: Message + Default>(bytes: &[u8], convert: impl Fn(&T)) {
         if let Ok(message) = T::decode(bytes) {

@@ -56,7 +56,7 @@ impl TcpProxy {
         self.state.lock().connections.iter().for_each(AbortHandle::abort);
     }
 
-    /// How many connections were accepted.
+    /// Returns the number of connections that the proxy has accepted, including closed ones.
     pub fn accepted_count(&self) -> usize {
         self.state.lock().connections.len()
     }

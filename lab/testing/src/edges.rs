@@ -1,8 +1,8 @@
 //! Seeded histories of valid edge-case transactions: extreme amounts, every limit and every kind of transaction.
 //!
-//! Every transaction passes stateless validation. Most commit, and the rest are rejected for a stateful reason: they lose
-//! a race, expire, or belong to a group that fails. Scenarios share parties and assets, and are cut into groups and batches
-//! at random, so their shapes mix.
+//! Every transaction passes stateless validation. Most commit, and the rest fail stateful validation because their
+//! input is already spent, they have expired, or their atomic group fails. The scenarios share parties and assets, and
+//! their transactions are divided into atomic groups and batches at random, so that edge cases are combined.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -77,18 +77,20 @@ impl EdgeWriter {
         })
     }
 
-    /// Spends the inputs, issuing or redeeming any difference. Returns the outputs in the form of inputs.
+    /// Adds a transaction that spends `inputs` and creates `outputs`, issuing or redeeming any difference in value.
+    /// Returns inputs with which a later transaction can spend the new outputs.
     pub fn spend(&mut self, inputs: Vec<Input>, outputs: Vec<Contract>) -> Vec<Input> {
         self.movements(Movements { inputs, outputs, ..Movements::default() }, Vec::new())
     }
 
-    /// Pays from party 1 to party 2 by command.
+    /// Adds a transfer command in which party 1 pays `amount` to party 2.
     pub fn transfer(&mut self, asset: usize, amount: i128) {
         let (asset, from, to) = (self.asset(asset), self.party(1), self.party(2));
         self.write(Intent::Command(Command::Transfer { asset, from, to, quantity: Quantity::new(amount) }), Vec::new());
     }
 
-    /// Takes the transactions written so far as one batch, in atomic groups of this size if it is above 1.
+    /// Signs and removes all pending transactions, and returns them as one batch. If `group_size` exceeds 1, they form
+    /// atomic groups of that size.
     pub fn batch(&mut self, group_size: usize) -> Batch {
         let bodies = std::mem::take(&mut self.bodies);
         batch_of(bodies.chunks(group_size).map(|members| self.submission(members, group_size > 1)).collect())
@@ -185,7 +187,7 @@ impl EdgeWriter {
         self.movements(proposal, Vec::new());
     }
 
-    /// A command whose inputs may add up to more than a quantity holds.
+    /// Adds a transfer command whose inputs are so large that their sum may overflow a [`Quantity`].
     fn large_transfer(&mut self) {
         let asset = self.random_below(6);
         for _ in 0..=self.random_below(4) {
@@ -206,7 +208,7 @@ impl EdgeWriter {
         self.transfer(asset, amounts.iter().sum());
     }
 
-    /// A command in which many payers each pay an extreme amount of the same asset.
+    /// Adds a settlement command in which many payers each pay an extreme amount of the same asset.
     fn settlement_command(&mut self) {
         let amounts: Vec<i128> = (0..self.random_count(LIMITS.legs_max).max(2)).map(|_| self.pick(&AMOUNTS)).collect();
         let injects_rejections = std::mem::take(&mut self.injects_rejections);
@@ -234,7 +236,7 @@ impl EdgeWriter {
         self.movements(Movements::default(), vec![Note::Description(description)]);
     }
 
-    /// Terms in which each party pays the next one.
+    /// Builds terms with one leg per amount, in which party `i` pays `amounts[i]` to party `i + 1`.
     fn terms(&mut self, amounts: &[i128]) -> Terms {
         let legs = amounts.iter().enumerate().map(|(payer, amount)| Leg {
             payer: self.party(payer),
@@ -278,7 +280,7 @@ impl EdgeWriter {
         match self.injects_rejections.then(|| self.random_below(50)) {
             Some(0) => body.valid_until = LogTime::from_unix_millis(NOW_MS),
             Some(1) => body.seen_head = Some(SeenHead { size: Sequence::new(u64::MAX), log_root: empty_root() }),
-            // a competitor that spends the same inputs first
+            // Insert a copy with a different nonce first, so that the two transactions compete for the same inputs.
             Some(2 | 3) => self.bodies.push(Body { nonce: !body.nonce, ..body.clone() }),
             _ => {}
         }
@@ -323,7 +325,7 @@ impl EdgeWriter {
         pieces
     }
 
-    /// A count from 1 to the limit, which is usually small or the limit itself.
+    /// Returns a random count in `1..=limit`, biased towards small values and `limit` itself.
     fn random_count(&mut self, limit: usize) -> usize {
         let any = 1 + self.random_below(limit);
         self.pick(&[1, 2, 2, 3, 5, any, limit, limit])

@@ -13,16 +13,16 @@ use ledger::{Head, Sequence};
 use crate::history::Batch;
 use crate::support::{TestLedger, TestSubmission, identity};
 
-/// The ledger's claims about a whole history, batch by batch.
+/// Applies `history` to a new test ledger, and returns each batch's transactions and reported outcomes for the checker.
 pub fn claims_of_history(history: &[Batch]) -> Vec<BatchClaims> {
     let mut ledger = TestLedger::new();
     history.iter().map(|batch| apply_batch(&mut ledger, batch)).collect()
 }
 
-/// Applies a batch and returns the ledger's claims about it.
+/// Applies a batch to the test ledger, and returns its transactions and reported outcomes for the checker.
 pub fn apply_batch(ledger: &mut TestLedger, batch: &Batch) -> BatchClaims {
     let next = ledger.next_sequence().get();
-    // gateways lag by up to three transactions
+    // Give the submissions earlier stamps, to simulate gateways that lag behind the log by up to three transactions.
     let stamped = |(position, submission): (usize, &TestSubmission)| TestSubmission {
         stamp: Sequence::new(next.saturating_sub(u64::try_from(position % 4).unwrap())),
         members: submission.members.clone(),
@@ -32,14 +32,14 @@ pub fn apply_batch(ledger: &mut TestLedger, batch: &Batch) -> BatchClaims {
     claims_from_effects(*ledger.commitments.head(), &effects, &submissions)
 }
 
-/// The ledger's claims about a batch with these effects.
+/// Converts an applied batch's head, effects and submissions into the [`BatchClaims`] that the checker verifies.
 pub fn claims_from_effects(head: Head, effects: &BatchEffects, submissions: &[TestSubmission]) -> BatchClaims {
     let mut bundle = BundleBuilder::new();
     for submission in submissions {
         let encoded: Vec<Vec<u8>> = submission.members.iter().map(ledger::Transaction::encode).collect();
         bundle.push(submission.stamp, &encoded);
     }
-    // the test ledger does not start with epoch 0, but a replay does
+    // Reset the head's epoch to 0, because the checker's replay starts at epoch 0 and the test ledger does not.
     let head = Head { epoch: 0, ..head };
     let (record, _) = BatchRecord::of_bundle(head, bundle.finish(), effects.clone());
     let mut claims = BatchClaims::from_record(&record).unwrap();
@@ -52,7 +52,7 @@ pub fn claims_from_effects(head: Head, effects: &BatchEffects, submissions: &[Te
     claims
 }
 
-/// A replay of the test ledger from its beginning, in the newest version of the protocol.
+/// Returns the checker's replay state for an empty test ledger that uses the newest protocol version.
 pub fn genesis() -> Replay {
     let (cluster, group, seed) = (identity().cluster, identity().group, 1);
     let empty = Replay::genesis(cluster, group, seed).snapshot().unwrap();
@@ -60,7 +60,7 @@ pub fn genesis() -> Replay {
     Replay::from_snapshot(cluster, group, &newest, seed).unwrap()
 }
 
-/// The chunks of a whole history, and the replay that accepted all of them.
+/// Splits `batches` into evidence chunks and replays them. Returns the chunks and the final replay state.
 pub fn chunks(batches: &[BatchClaims], transactions_max: usize) -> (Vec<Chunk>, Replay) {
     let mut replay = genesis();
     let mut all = Vec::new();

@@ -1,5 +1,6 @@
-//! Forges self-consistent evidence. It changes claims about transactions at random, then recomputes the output states,
-//! digests, Merkle root and head to match. The naive model decides whether the result is really false.
+//! Forges self-consistent evidence for testing the checker. The forger changes a batch's reported outcomes and
+//! transaction order at random, then recomputes the output states, digests, Merkle root and head to match. The
+//! reference model decides whether the result is really invalid.
 
 use checker::collect::{self, BatchClaims};
 use checker::frontier::Standing;
@@ -14,14 +15,14 @@ use crate::history::Batch;
 use crate::model::Model;
 use crate::support::TestSubmission;
 
-/// A history with honest claims about all batches except the last, whose claims may be falsified.
+/// A ledger history in which only the last batch's reported transactions and outcomes may be falsified.
 #[derive(Clone)]
 pub struct FalsifiedHistory {
-    /// The replay after the honest batches.
+    /// The checker's replay state just before the last batch, which is the batch to falsify.
     pub replay: Replay,
-    /// The model after the honest batches.
+    /// The reference model's state just before the last batch, which is the batch to falsify.
     pub model: Model,
-    /// The transactions of the honest batches.
+    /// The transactions of all batches before the falsified batch.
     pub earlier_transactions: Vec<Transaction>,
     pub claims: BatchClaims,
 }
@@ -31,14 +32,15 @@ impl FalsifiedHistory {
         Self::honest(history, victim).with_changes(changes)
     }
 
-    /// Applies changes to the claims about the last batch.
+    /// Returns a copy of this history with the falsifications in `changes` applied to its last batch.
     pub fn with_changes(&self, changes: &[Falsification]) -> Self {
         let mut falsified = self.clone();
         falsify(&mut falsified.claims, changes);
         falsified
     }
 
-    /// Creates a history whose claims are all still honest. It is truncated after the batch that `victim` selects.
+    /// Creates a history that is not yet falsified. It ends with the batch at `batch_index`, modulo the number of
+    /// batches.
     pub fn honest(history: &[Batch], victim: usize) -> Self {
         let mut batches = fixture::claims_of_history(history);
         batches.truncate(victim % batches.len() + 1);
@@ -67,10 +69,11 @@ impl FalsifiedHistory {
     }
 }
 
-/// A random change: its kind, and where to apply it.
+/// Random values that describe one falsification of a batch: its kind, two transaction indexes, and a selector for
+/// rejection details.
 pub type Falsification = (u8, u16, u16, u16);
 
-/// Applies changes to a node's claims about a batch.
+/// Falsifies a batch by altering outcomes, or by reordering or removing transactions, as `changes` specifies.
 pub fn falsify(batch_claims: &mut BatchClaims, changes: &[Falsification]) {
     for (kind, a, b, c) in changes {
         if batch_claims.transactions.is_empty() {
@@ -117,7 +120,8 @@ pub fn falsify(batch_claims: &mut BatchClaims, changes: &[Falsification]) {
     }
 }
 
-/// A rejection with plausible evidence. `pick` selects its kind.
+/// Builds a plausible forged rejection for the batch's transaction at index `line`. `selector` determines the kind of
+/// rejection.
 fn rejection(batch_claims: &BatchClaims, line: usize, pick: u16, other: TransactionId) -> Option<Rejection> {
     let line = &batch_claims.transactions[line];
     let effects = ledger::effects::Effects::of(&line.record.transaction, &line.received.transaction().body);
@@ -186,7 +190,7 @@ pub fn chunks(batch_claims: &BatchClaims, replay: &Replay, transactions_max: usi
     chunks
 }
 
-/// Recomputes the frontier and the head after a last chunk from its claims.
+/// Recomputes a modified chunk's final Merkle root, UTXO set digest and head, so that they match its contents.
 pub fn recompute_commitments(chunk: &mut Chunk) {
     let mut log: merkle::MerkleFrontier = chunk.log.clone();
     let mut unspent = chunk.before.unspent;
@@ -209,7 +213,8 @@ pub fn recompute_commitments(chunk: &mut Chunk) {
     }
 }
 
-/// Whether the naive model, given the same transactions in the same order, does what is claimed about the batch.
+/// Returns whether the reference model produces the outcomes in `batch_claims` when it applies the same transactions in
+/// the same order.
 pub fn matches_model(model: &Model, batch_claims: &BatchClaims, earlier_transactions: &[Transaction]) -> bool {
     let Some(submissions) = submissions(batch_claims, earlier_transactions) else { return false };
     let first = model.records.len();
@@ -243,7 +248,8 @@ pub fn submissions(
         let Some(group) = submission.members[0].body.atomic.filter(|group| *group != AtomicGroupId::of(&ids)) else {
             continue;
         };
-        // These members are the remainder of a group whose other members were sequenced earlier.
+        // Rebuild the full atomic group. Only some of its members appear here, because the others were sequenced
+        // earlier.
         let all = batch_claims.groups.iter().find(|all| AtomicGroupId::of(all) == group)?;
         if !all.iter().filter(|member| ids.contains(member)).eq(&ids) {
             return None;
@@ -258,7 +264,7 @@ pub fn submissions(
     Some(submissions)
 }
 
-/// Whether a transaction is listed twice, or was sequenced before.
+/// Returns whether any transaction appears twice in the batch, or also appears in `earlier_transactions`.
 pub fn has_duplicates(batch_claims: &BatchClaims, earlier_transactions: &[Transaction]) -> bool {
     let ids: Vec<TransactionId> = batch_claims.transactions.iter().map(|line| line.record.transaction).collect();
     ids.iter()

@@ -1,8 +1,9 @@
 //! Random histories: batches of mostly legal transactions between a few parties and assets.
 //!
-//! A history is written before anything is executed. The writer records every output that its transactions would create,
-//! and lets later transactions name them, mostly unspent ones. So chains within a batch, races, revoked grants and
-//! unknown inputs all occur, and every output can be traced back to an issue.
+//! A history is generated before any of it is executed. The generator records every output that its transactions would
+//! create, and picks later inputs from these outputs, preferring unspent ones. As a result, dependency chains within a
+//! batch, double spends, revoked grants and unknown inputs all occur, and every output can be traced back to an
+//! issuance.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +28,7 @@ pub struct Batch {
     pub submissions: Vec<TestSubmission>,
 }
 
-/// The purpose of a transaction.
+/// The kind of transaction to generate.
 #[derive(Debug, Clone, Copy)]
 enum TransactionKind {
     Issue,
@@ -48,7 +49,7 @@ enum TransactionKind {
     Resubmit,
 }
 
-/// Random numbers from which the writer makes a transaction.
+/// The random parameters from which one transaction is generated.
 #[derive(Debug, Clone, Copy)]
 struct RandomStep {
     kind: TransactionKind,
@@ -58,8 +59,8 @@ struct RandomStep {
     mistake: u8,
 }
 
-/// Returns a strategy for random histories without commands. The time between batches and the sequence of submissions
-/// vary.
+/// Returns a proptest strategy for random histories without commands. The time between batches and the order of
+/// submissions vary.
 pub fn histories() -> impl Strategy<Value = Vec<Batch>> {
     let kinds = prop_oneof![
         4 => Just(TransactionKind::Issue), 1 => Just(TransactionKind::Redeem), 6 => Just(TransactionKind::Pay), 2 => Just(TransactionKind::Merge),
@@ -70,7 +71,7 @@ pub fn histories() -> impl Strategy<Value = Vec<Batch>> {
     batches(kinds.boxed())
 }
 
-/// Returns a strategy for random histories that include commands.
+/// Returns a proptest strategy for random histories that include commands.
 pub fn histories_with_commands() -> impl Strategy<Value = Vec<Batch>> {
     let kinds = prop_oneof![
         8 => Just(TransactionKind::Issue), 3 => Just(TransactionKind::Pay), 1 => Just(TransactionKind::Propose), 1 => Just(TransactionKind::Book),
@@ -108,7 +109,7 @@ fn batches(kinds: BoxedStrategy<TransactionKind>) -> impl Strategy<Value = Vec<B
     })
 }
 
-/// An output that the writer expects to exist.
+/// An output that a generated transaction creates if it commits.
 #[derive(Debug, Clone, Copy)]
 struct ExpectedOutput {
     origin: Origin,
@@ -123,7 +124,7 @@ struct HistoryWriter {
     nonce: u64,
 }
 
-/// The part of a transaction that depends on its purpose.
+/// The intent and signers of a generated transaction, which depend on its [`TransactionKind`].
 struct TransactionContent {
     intent: Intent,
     signers: Vec<&'static str>,
@@ -182,7 +183,8 @@ impl HistoryWriter {
         submitted
     }
 
-    /// The body of an earlier transaction, for use in another group.
+    /// Returns the body of a random earlier transaction to resubmit in a new atomic group, or `None` if `step` is not a
+    /// resubmission.
     fn resubmitted_body(&self, step: &RandomStep) -> Option<Body> {
         let is_resubmission = matches!(step.kind, TransactionKind::Resubmit) && !self.earlier_submissions.is_empty();
         let earlier = is_resubmission
@@ -228,7 +230,8 @@ impl HistoryWriter {
         (body, named.into_values().collect())
     }
 
-    /// Records the outputs that the transaction would create and consume, except a command's change.
+    /// Marks the transaction's inputs as spent and records the outputs that it would create. A command's change outputs
+    /// are not recorded.
     fn expect_outputs(&mut self, body: &Body) {
         let id = body.id();
         let contracts: Vec<Contract> = match &body.intent {
@@ -308,7 +311,8 @@ impl HistoryWriter {
         generated.unwrap_or_else(|| issue(symbol, one, amount))
     }
 
-    /// Picks one of the fitting outputs: usually an unspent one, sometimes any.
+    /// Picks a random recorded output that satisfies `predicate`. Spent outputs are occasionally included, to cause
+    /// double spends.
     fn pick(&self, step: &RandomStep, pick: u8, fits: impl Fn(&Contract) -> bool) -> Option<ExpectedOutput> {
         let includes_spent = step.mistake % 10 == 9;
         let fitting: Vec<&ExpectedOutput> =
@@ -353,7 +357,8 @@ impl HistoryWriter {
             outputs: outputs.collect(),
             ..Movements::default()
         };
-        // a negative position needs a grant for its new owner, so such a payment is rejected, which does no harm
+        // If the position is negative, the ledger rejects this payment, because it refers to no grant for the receiver.
+        // That is acceptable, because histories may contain rejected transactions.
         Some(content(movements, &[name_of(&held.owner)]))
     }
 
@@ -394,8 +399,8 @@ impl HistoryWriter {
         Some(content(movements, &[name_of(&grant.owner)]))
     }
 
-    /// Locks a whole position to a trade against the next asset. Equal positions lead to the same trade, so
-    /// several allocations can compete for one leg.
+    /// Proposes to trade a whole position for another asset, and locks the position in an allocation. Equal positions
+    /// produce identical terms, so several allocations can compete for one leg.
     fn propose(&self, step: &RandomStep, other: &'static str, log_time: u64) -> Option<TransactionContent> {
         let (output, held) = self.pick_position(step)?;
         let proposer = name_of(&held.owner);
@@ -471,14 +476,14 @@ impl HistoryWriter {
     }
 }
 
-/// Finds the trade of an allocation by trying all possible ones, which are few.
+/// Finds an allocation's terms by rebuilding them with each possible counterparty and comparing their ids.
 fn terms_of(locked: &Allocation) -> Option<Terms> {
     let held = Position { asset: locked.asset, owner: locked.payer, quantity: locked.quantity };
     let candidates = PARTIES.into_iter().map(|partner| trade(held, name_of(&locked.payer), partner));
     candidates.into_iter().find(|terms| terms.id() == locked.terms)
 }
 
-/// A trade of the locked position for two units of the next asset.
+/// Builds terms that exchange the position `held` for two units of the next asset in `SYMBOLS`.
 fn trade(held: Position, proposer: &str, partner: &str) -> Terms {
     let next = SYMBOLS.iter().position(|symbol| *symbol == held.asset.symbol.as_str()).unwrap() + 1;
     let outbound_leg =
@@ -492,7 +497,8 @@ fn trade(held: Position, proposer: &str, partner: &str) -> Terms {
     Terms { legs: vec![outbound_leg, back], nonce: 0 }
 }
 
-/// Settles a trade of one unit for two with newly issued assets. Few such trades exist, so that terms repeat.
+/// Builds a transaction that issues the assets of a small trade and settles it at once. Few distinct trades are
+/// possible, so histories often try to settle the same terms twice.
 fn issue_and_settle(symbol: &str, proposer: &'static str, partner: &'static str) -> TransactionContent {
     let terms = trade(
         Position { asset: asset(symbol), owner: party(proposer), quantity: Quantity::new(1) },

@@ -1,8 +1,8 @@
 //! The code that the tests of several crates share. The product does not depend on it.
 //!
-//! This crate has the rule tables ([`scenario`]), a random [`history`] generator and a naive ledger [`model`]. For the
-//! checkers it has [`sample_history`] and [`forger`]. Test support that needs running nodes is in the `test-cluster`
-//! crate.
+//! This crate provides table-driven tests of ledger rules ([`scenario`]), a random [`history`] generator and a
+//! reference [`model`] of the ledger. [`sample_history`] and [`forger`] produce genuine and forged evidence for testing
+//! the checkers. Test support that needs running nodes is in the `test-cluster` crate.
 #![allow(
     missing_docs,
     missing_debug_implementations,

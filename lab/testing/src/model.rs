@@ -45,14 +45,15 @@ struct PlannedChange {
     settled: Vec<TermsId>,
 }
 
-/// Where the retained part of each kind of history begins.
+/// The pruning boundaries: the points in the log from which heads, spent outputs and references are still retained.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RetentionBounds {
-    /// The first batch whose head a transaction can name.
+    /// The oldest batch whose head is retained, and is therefore accepted as a transaction's `seen_head`.
     pub heads_from: u64,
-    /// The first transaction for whose spent outputs the spender is known.
+    /// The log position from which outputs are retained after they are spent. A spent output created before this
+    /// position is reported as unknown.
     pub outputs_from: Sequence,
-    /// The first transaction whose references and terms cannot be used again.
+    /// The log position from which references and settled terms are retained, so that reusing them is rejected.
     pub references_from: Sequence,
 }
 
@@ -63,9 +64,10 @@ pub struct Model {
     pub spent: BTreeMap<OutputId, TransactionId>,
     pub records: BTreeMap<TransactionId, OutcomeRecord>,
     settled: BTreeMap<TermsId, TransactionId>,
-    /// The positions that commands may choose: quantities above zero, by owner and asset.
+    /// The quantities of all positive positions, by owner and asset. Commands select their inputs from these positions.
     spendable_positions: BTreeMap<(Party, AssetType), BTreeMap<OutputId, i128>>,
-    /// The log root at the end of each batch by log size, with the last batch of that size.
+    /// Maps the log size at the end of each batch to the Merkle root and the number of the latest batch with that log
+    /// size.
     roots: BTreeMap<Sequence, (Hash, u64)>,
     /// The history retention period in milliseconds. `None` retains all history.
     keep_history_ms: Option<u64>,
@@ -78,7 +80,8 @@ pub struct Model {
     batch_expiry: LogTime,
     /// The number of transactions in the log that the model has not seen.
     skipped_transactions: u64,
-    /// Overrides `history` and `references`, which cannot be computed from a part of the log.
+    /// Pruning boundaries that override the model's own. Set this when the model sees only part of the log, and so
+    /// cannot compute them.
     pub assumed_retention: Option<RetentionBounds>,
 }
 
@@ -87,7 +90,8 @@ impl Model {
         Self { roots: BTreeMap::from([(Sequence::default(), (empty_root(), u64::MAX))]), protocol, ..Self::default() }
     }
 
-    /// A model that starts after this head. It can apply transactions that depend on no earlier transaction.
+    /// Creates a model that continues the log after `head`, with an empty UTXO set. It can apply only transactions that
+    /// do not depend on the log before `head`.
     pub fn starting_after(head: &Head, protocol: Protocol, keep_history_ms: Option<u64>) -> Self {
         let mut model = Self { keep_history_ms, batch_start: head.size, ..Self::new(protocol) };
         model.roots.entry(head.size).or_insert((head.log_root, head.batch));
@@ -95,7 +99,8 @@ impl Model {
         model
     }
 
-    /// Skips unrelated transactions, so that the next transaction gets this log position. Never moves backwards.
+    /// Advances the next log position to `next`, to skip transactions that the model does not apply. The position never
+    /// decreases.
     pub fn skip_to(&mut self, next: Sequence) {
         self.skipped_transactions += next.get().saturating_sub(self.next_position().get());
     }
@@ -120,8 +125,8 @@ impl Model {
         outcomes
     }
 
-    /// Applies a single transaction or a whole atomic group. Returns the outcomes, and the effects of each member before the
-    /// first that is rejected. A rejection has undone these effects.
+    /// Applies a single transaction or a whole atomic group, and returns the outcomes and the state changes. If a
+    /// member is rejected, the changes of the preceding members are rolled back, but still returned.
     pub fn execute(
         &mut self,
         unit: &[&Transaction],
@@ -147,7 +152,7 @@ impl Model {
         (outcomes, applied)
     }
 
-    /// Gives a transaction the next log position.
+    /// Records a transaction's outcome at the next log position, and returns the record.
     pub fn record(
         &mut self,
         transaction: TransactionId,
@@ -192,7 +197,7 @@ impl Model {
         }
     }
 
-    /// Returns the latest `valid_until` that a transaction may have to be sequenced at this log time.
+    /// Returns the latest `valid_until` that the ledger accepts for a transaction sequenced at log time `time`.
     pub fn valid_until_max(&self, time: LogTime, limits: &Limits) -> LogTime {
         time.plus_millis(limits.validity_ms_max.min(self.keep_history_ms.unwrap_or(u64::MAX)))
     }
@@ -291,10 +296,12 @@ impl Model {
         }
     }
 
-    /// Returns the transaction that settled these terms or committed this note, unless that record has been pruned.
+    /// Returns the transaction that settled the terms or committed the note identified by `key`, unless that record has
+    /// been pruned.
     fn settled_by(&self, key: &TermsId) -> Option<TransactionId> {
         let winner = self.settled.get(key)?;
-        // An earlier member of the current atomic group has no record yet.
+        // Fall back to the next log position, because an earlier member of the current atomic group has no outcome
+        // record yet.
         let sequence = self.records.get(winner).map_or(self.next_position(), |record| record.sequence);
         (sequence >= self.retained().references_from).then_some(*winner)
     }
@@ -334,8 +341,8 @@ impl Model {
         })
     }
 
-    /// Computes a command's effects. The command consumes its payers' positions by ascending id, and returns the
-    /// change.
+    /// Computes a command's effects. The command spends its payers' positions in ascending id order, and pays any
+    /// excess back as change outputs.
     fn plan_command(&self, command: &Command, limits: &Limits) -> Result<PlannedChange, Rejection> {
         let legs = match command {
             Command::Transfer { asset, from, to, quantity } => {
@@ -351,7 +358,8 @@ impl Model {
         let position = |owner, asset, quantity| Contract::Position(Position { asset, owner, quantity });
         change.created.extend(legs.iter().map(|leg| position(leg.receiver, leg.asset, leg.quantity)));
         for ((party, asset), owed) in owed {
-            // the chosen positions may add up to more than a quantity can hold, so the model counts down
+            // Subtract each selected position from the amount owed, because summing the positions could overflow an
+            // `i128`.
             let mut missing = owed;
             for (id, quantity) in self.spendable_positions.get(&(party, asset)).into_iter().flatten() {
                 if missing <= 0 {
@@ -429,7 +437,8 @@ impl Model {
     }
 }
 
-/// Owner, asset and quantity of an output that commands may choose.
+/// Returns the owner, asset and quantity of `contract` if it is a positive position, which a command can select as an
+/// input.
 fn as_spendable(contract: &Contract) -> Option<((Party, AssetType), i128)> {
     match contract {
         Contract::Position(held) if held.quantity.is_positive() => {

@@ -20,7 +20,8 @@ use crate::support::{TestLedger, TestSubmission, asset, identity, key, party};
 
 pub use forgeries::{Forgery, forgeries};
 
-/// The ledger's claims about the history, and the history's transactions by name.
+/// A small, fixed ledger history for checker tests: its batches with their reported outcomes, and its transactions by
+/// name.
 pub struct SampleHistory {
     pub batches: Vec<BatchClaims>,
     transactions_by_name: BTreeMap<&'static str, Transaction>,
@@ -100,7 +101,7 @@ fn sign(body: Body, signers: &[&'static str]) -> Transaction {
     Transaction { body, signatures }
 }
 
-/// The transactions of an atomic group.
+/// Signs the (draft, nonce) pairs as the members of one atomic group.
 fn group(drafts: &[(TransactionDraft, u64)]) -> Vec<Transaction> {
     let bodies: Vec<Body> = drafts.iter().map(|(draft, nonce)| draft.body(*nonce)).collect();
     let id = AtomicGroupId::of(&bodies.iter().map(Body::id).collect::<Vec<_>>());
@@ -141,8 +142,9 @@ fn allocation_for(terms: &Terms) -> Contract {
 }
 
 impl SampleHistory {
-    /// Builds the sample history. The first batch issues assets. The second has races, chains, terms, bookkeeping and
-    /// atomic groups. In the third, allocations have expired.
+    /// Builds the sample history of three batches. The first issues assets. The second contains double spends,
+    /// dependent transactions, settlements, negative positions and atomic groups. The third runs after the allocations
+    /// have expired.
     pub fn new() -> Self {
         let issue = |nonce, symbol: &'static str, to: &str, quantity| {
             TransactionDraft::signed_by(&[crate::support::issuer_of(symbol)])
@@ -258,7 +260,7 @@ impl SampleHistory {
         self.transactions_by_name[name].id()
     }
 
-    /// The true history, in chunks of up to six transactions.
+    /// Returns the unmodified history as evidence chunks of up to six transactions.
     pub fn honest_chunks(&self) -> Vec<Chunk> {
         fixture::chunks(&self.batches, 6).0
     }
@@ -310,7 +312,8 @@ impl SampleHistory {
         origin.output_id(&contract)
     }
 
-    /// Replaces the transaction called `name` by another one that is claimed to have committed.
+    /// Returns forged evidence in which `transaction` replaces the transaction called `name` and is reported as
+    /// committed.
     fn replaced_by(&self, name: &str, transaction: Transaction) -> Vec<Chunk> {
         self.forge(name, |claims, line| {
             let received = ReceivedTransaction::from(transaction);
@@ -321,7 +324,8 @@ impl SampleHistory {
         })
     }
 
-    /// Replaces the transaction called `last` by another one that spends bob's 50 EUR.
+    /// Returns forged evidence in which the history's last transaction is replaced. The replacement spends bob's 50
+    /// EUR, and `change` adds its outputs.
     fn replace_last(&self, change: impl FnOnce(TransactionDraft) -> TransactionDraft) -> Vec<Chunk> {
         let draft = change(TransactionDraft::signed_by(&["bob"]).spend(&self.transactions_by_name["euros"], 0));
         self.replaced_by("last", draft.sign(34))
@@ -352,7 +356,7 @@ impl SampleHistory {
     }
 }
 
-/// The true chunks of one batch, in their default size.
+/// Returns the unmodified evidence chunks of the batch at index `batch`, using the default chunk size.
 pub fn batch_chunks(history: &SampleHistory, batch: usize) -> Vec<Chunk> {
     let (_, replay) = fixture::chunks(&history.batches[..batch], 6);
     collect::chunks(&history.batches[batch], &replay)

@@ -1,4 +1,5 @@
-//! The language of the rule tables. Each scenario consists of transactions, written as a few statements.
+//! Parses and runs rule tables: text files whose rows are test cases for the ledger's rules. Each row lists
+//! transactions, written as short statements, and their expected outcomes.
 //!
 //! ```text
 //! terms T = alice>bob:10:USD bob>alice:9:EUR      for the whole file
@@ -42,11 +43,12 @@ use ledger::{
 
 use crate::support::{TestLedger, TestSubmission, asset, identity, key, party, stateless_verdicts};
 
-/// Log time of a scenario's first bundle, and the default end of a transaction's validity, both in milliseconds.
+/// The log time of a scenario's first bundle, in milliseconds.
 const START_TIME_MS: u64 = 1_000;
 const VALID_UNTIL_MS: u64 = 100_000;
 
-/// One row: its description, its transactions, and the heading of its rule.
+/// One test case of a rule table: the heading of the ledger rule under test, a description, and the transactions to
+/// run.
 #[derive(Debug)]
 pub struct RuleRow {
     pub heading: String,
@@ -54,7 +56,7 @@ pub struct RuleRow {
     lines: Vec<String>,
 }
 
-/// A table: its rows and the terms that they use.
+/// A parsed table of test cases for ledger rules, with the named settlement terms that the cases share.
 pub struct RuleTable {
     pub rows: Vec<RuleRow>,
     terms: BTreeMap<String, Terms>,
@@ -81,12 +83,13 @@ impl RuleTable {
         table
     }
 
-    /// Runs a row. Returns the differences from its expectations, and every rejection that occurred.
+    /// Runs one test case on a new ledger. Returns a message for each unexpected outcome, and every rejection that
+    /// occurred.
     pub fn run(&self, row: &RuleRow) -> (Vec<String>, Vec<Rejection>) {
         self.run_observed(row, &mut |_, _| {})
     }
 
-    /// Like [`Self::run`], and shows each batch to `observer`.
+    /// Runs one test case like [`Self::run`], and calls `observer` with each batch before applying it.
     pub fn run_observed(
         &self,
         row: &RuleRow,
@@ -137,7 +140,7 @@ fn quantity(word: &str) -> Quantity {
     })
 }
 
-/// A transaction of a scenario that is not yet submitted.
+/// A parsed transaction that is waiting to be submitted, with its expected outcome.
 struct PendingTransaction {
     name: String,
     group: Option<String>,
@@ -297,7 +300,8 @@ impl RowRun<'_> {
     }
 }
 
-/// Binds the members to their group, and signs them.
+/// Signs `members` as one submission. If they form an atomic group, first sets the group id and applies any deliberate
+/// group defects.
 fn submission(members: Vec<PendingTransaction>) -> (Vec<PendingTransaction>, TestSubmission) {
     let mut members = members;
     if members[0].group.is_some() {
@@ -448,7 +452,8 @@ impl ScenarioDraft {
         self.movements.inputs.push(Input { origin, contract, unlock });
     }
 
-    /// An output of an earlier transaction, or an invented one.
+    /// Resolves `words` to an output of an earlier transaction, such as `one.0`. Otherwise, parses `words` as a
+    /// contract and gives it a fake origin.
     fn resolve_output(&mut self, words: &str, run: &RowRun<'_>) -> (Contract, Origin) {
         if let Some(output) = run.output_of(words) {
             return output;

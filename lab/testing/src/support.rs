@@ -140,7 +140,7 @@ impl TestLedger {
         self.commitments.head().size
     }
 
-    /// Checks, certifies, admits and applies a batch.
+    /// Validates `submissions`, certifies them as one bundle, and applies the bundle as the next batch.
     pub fn apply_batch(&mut self, log_time: LogTime, submissions: &[TestSubmission]) -> BatchEffects {
         let verdicts: Vec<bool> = stateless_verdicts(submissions).iter().flatten().map(Result::is_ok).collect();
         self.apply_with_verdicts(&Serial, log_time, submissions, &verdicts)
@@ -161,8 +161,8 @@ impl TestLedger {
         effects
     }
 
-    /// Validates and applies a batch on a ledger that has the signing policies in `policies`. Accepts transactions of
-    /// either format.
+    /// Validates and applies a batch on a ledger that has the signing policies in `policies`. Accepts both the original
+    /// transaction format and the format for signing policies.
     pub fn apply_batch_with_policies(
         &mut self,
         policies: &mut PolicyTable,

@@ -14,7 +14,7 @@ fn libraries(selection: &str, edges: &str) -> BTreeSet<Library> {
     let output = Command::new(env!("CARGO")).args(tree).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let printed = String::from_utf8(output.stdout).unwrap();
-    // The workspace's own crates are shown with their directory.
+    // Skip the workspace's own crates, which `cargo tree` prints with their directory path.
     let lines = printed.lines().filter(|line| !line.contains("(/"));
     let libraries = lines.filter_map(|line| line.trim_end_matches(" (*)").split_once('|'));
     libraries

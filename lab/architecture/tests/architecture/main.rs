@@ -76,7 +76,7 @@ fn the_shared_libraries_depend_on_no_role_and_not_on_the_sdk() {
 #[test]
 fn these_tests_build_no_other_crate_of_the_workspace() {
     let tree = cargo(&["tree", "--locked", "--prefix", "none", "--package", "architecture"]);
-    // The workspace's own crates are shown with their directory.
+    // Count the workspace crates, which `cargo tree` prints with their directory in parentheses.
     assert_eq!(tree.lines().filter(|line| line.contains("(/")).count(), 1, "{tree}");
 }
 
@@ -125,7 +125,8 @@ fn the_product_contains_no_test_harness_code() {
     assert!(found.is_empty(), "the product builds {found:?}");
     assert!(!product["tokio"].contains("test-util"), "{:?}", product["tokio"]);
     assert!(!product["injected-bugs"].contains("injected-bugs"), "{:?}", product["injected-bugs"]);
-    // checks that the names in the list still exist
+    // Check that the test harness does use these crates, so that a renamed crate cannot make the check above succeed
+    // trivially.
     let harness_tree = tree("seriatim-lab");
     assert!(
         harness_crates[..4].iter().all(|name| harness_tree.contains_key(*name))
@@ -144,21 +145,21 @@ fn the_paths_in_the_architecture_and_contributing_guides_exist() {
         let text = std::fs::read_to_string(root().join(page)).unwrap();
         let quoted = text.split('`').skip(1).step_by(2);
         let paths = quoted.filter(|text| text.contains('/') && !text.contains(['{', ' ', ':', '*', '>']));
-        // `log/` is in a node's data directory
+        // Skip `log/`, which is a path in a node's data directory and not in the repository.
         let missing: Vec<&str> = paths.filter(|path| *path != "log/" && !root().join(path).exists()).collect();
         assert!(missing.is_empty(), "in {page}, not in the tree: {missing:?}");
     }
 }
 
-/// Pairs of a test and its file, as written on a page: `` `name` in `path` ``.
+/// Returns the name and source file of each test that a documentation page cites in the form `` `name` in `path` ``.
 fn tests_named_on(page: &str) -> Vec<(String, String)> {
     let text = std::fs::read_to_string(root().join(page)).unwrap();
     let parts: Vec<&str> = text.split('`').collect();
     let is_name = |text: &str| text.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_');
     let mut found = Vec::new();
-    // all names of a list share the file after the last one: `` `one`, `other` in `path` ``
+    // Collect test names until a path follows, because a comma-separated list of tests shares one source file.
     let mut pending_names = Vec::new();
-    // code is at the odd positions, and the text after it at the next one
+    // After splitting at backticks, the odd indices are code spans and the even indices are the text between them.
     for (index, name) in parts.iter().enumerate().skip(1).step_by(2).filter(|(_, name)| is_name(name)) {
         pending_names.push((*name).to_owned());
         match (parts.get(index + 1), parts.get(index + 2)) {
@@ -172,14 +173,15 @@ fn tests_named_on(page: &str) -> Vec<(String, String)> {
     found
 }
 
-/// Whether a source file has this test and runs it. An ignored test proves nothing, unless `./test` runs it in a tier.
+/// Returns whether `source` defines `test` as a test that runs. An `#[ignore]` test qualifies only if it declares a
+/// test tier that `./test` runs.
 fn is_test_run(source: &str, test: &str) -> bool {
     let Some((before, _)) = source.split_once(&format!("fn {test}(")) else { return false };
-    // the test's attributes, which may span several lines, begin after the last empty line or the end of the previous item
+    // Collect the test's attribute lines by scanning upwards to an empty line or the end of the previous item.
     let above = before.rsplit('\n').skip(1).map(str::trim).filter(|line| !line.starts_with("//"));
     let attributes = above.take_while(|line| !line.is_empty() && !line.ends_with(['{', '}', ';']));
     let attributes = attributes.filter(|line| !tiers::declares_a_tier(line));
-    // this includes `tokio::test`, and attributes that `cfg_attr` adds
+    // Split the attributes into words, so that `tokio::test` and attributes inside `cfg_attr` are also recognised.
     let words = attributes.flat_map(|line| line.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_'));
     let words: BTreeSet<&str> = words.collect();
     words.contains("test") && !words.contains("ignore")
@@ -233,7 +235,8 @@ fn the_tests_in_the_threat_model_run_and_every_row_names_one() {
     assert_eq!(unproven, Vec::<&str>::new());
 }
 
-/// The code of a module and its submodules, without comments and unit tests. Each file has its depth below the module.
+/// Reads the source files of a module and its submodules, without comments and unit tests. Returns each file's nesting
+/// depth and code.
 fn code_of(module: &Path, depth: usize) -> Vec<(usize, String)> {
     let source = std::fs::read_to_string(module.with_extension("rs")).unwrap();
     let lines = source.lines().take_while(|line| *line != "#[cfg(test)]");
@@ -247,7 +250,8 @@ fn submodules(code: &str) -> Vec<String> {
     code.lines().filter_map(|line| Some(line.split_once("mod ")?.1.strip_suffix(';')?.to_owned())).collect()
 }
 
-/// The imports by which a module in `directory` uses anything but itself and the modules before it. `path` is their common prefix.
+/// Returns the imports that violate the layering, in which each module in `order` may use only itself and earlier
+/// modules. The modules are in `directory`, and `path` is their common import prefix, such as `crate::`.
 fn forward_imports(directory: &Path, path: &str, order: &[String]) -> Vec<String> {
     let mut found = Vec::new();
     for (index, module) in order.iter().enumerate() {
@@ -297,7 +301,8 @@ fn a_layer_of_the_sdk_or_the_replica_imports_only_those_declared_before_it() {
     modules.truncate(modules.iter().position(|module| module == "replica").unwrap());
     let forward_imports_of_layers = |modules: &[String]| {
         let mut found = forward_imports(&source, "crate::", modules);
-        // the name is empty for `crate::{…}`, which could hide a layer
+        // Report imports of later layers, and also grouped imports (`crate::{…}`), which parse as an empty name and
+        // could include a later layer.
         found.retain(|import| {
             import.rsplit_once("::").is_some_and(|(_, used)| used.is_empty() || layers.contains(&used))
         });

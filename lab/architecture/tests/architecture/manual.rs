@@ -17,7 +17,7 @@ pub(crate) fn tracked_files(pathspec: &str) -> Vec<(PathBuf, String)> {
     paths.filter_map(|path| fs::read_to_string(&path).ok().map(|text| (path, text))).collect()
 }
 
-/// The targets of a page's relative links and images.
+/// Returns the targets of the relative links and images in a Markdown page.
 fn links(page: &str) -> Vec<String> {
     let targets = Parser::new_ext(page, Options::ENABLE_TABLES).filter_map(|event| {
         let Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) = event else { return None };

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use super::root;
 
-/// An empty directory for one test.
+/// Creates an empty scratch directory for one test, deleting any content from an earlier run.
 fn directory(name: &str) -> PathBuf {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("scripts-{name}"));
     if path.exists() {
@@ -22,7 +22,8 @@ fn write(directory: &Path, file: &str, text: &str) {
     fs::write(path, text).unwrap();
 }
 
-/// Runs commands after loading the script. Returns their output, or their error output if they fail.
+/// Runs shell commands after sourcing `scripts/prepare.sh`. Returns their standard output, or their standard error if
+/// they fail.
 fn run(directory: &Path, commands: &str) -> Result<String, String> {
     let mut bash = Command::new("bash");
     bash.args(["-euo", "pipefail", "-c", &format!(". \"$0\"; {commands}")]).arg(root().join("scripts/prepare.sh"));

@@ -22,7 +22,7 @@ const MISSING_COMMANDS: [&str; 7] = ["mapfile", "nproc", "readarray", "sha256sum
 
 /// Splits shell code into simple commands. Quoted and escaped characters become `_`, so only the shell's own syntax remains.
 fn split_commands(code: &str) -> Vec<String> {
-    // For each open parenthesis: the enclosing command, and the quote that was open in it.
+    // This stack saves the enclosing command and its open quote at each opening parenthesis.
     let mut enclosing = Vec::new();
     let (mut commands, mut command, mut quote) = (Vec::new(), String::new(), None);
     let mut letters = code.chars().peekable();
@@ -95,7 +95,7 @@ fn portability_problem(command: &str) -> Option<String> {
     Some(format!("`{program} {option}` works only with GNU tools"))
 }
 
-/// The problems in a page's shell blocks, each with its command.
+/// Returns a message for each command in a Markdown page's shell blocks that would fail on macOS.
 fn portability_problems(page: &str) -> Vec<String> {
     let (mut found, mut events) = (Vec::new(), Parser::new(page));
     while let Some(event) = events.next() {

@@ -1,11 +1,12 @@
-//! Checks that `ignore` only ever declares a tier that `./test` knows, so that CI runs every test.
+//! Checks that every `#[ignore]` attribute declares a test tier (such as `long`) that `./test` supports, so that CI
+//! runs every test.
 
 use std::fs;
 
 use super::manual::tracked_files;
 use super::root;
 
-/// The requirements that `scripts/needs.sh` can probe: the labels of its `case`.
+/// Returns the test requirements that `scripts/needs.sh` can check for, read from the labels of its `case` statement.
 fn known_requirements() -> Vec<String> {
     let script = fs::read_to_string(root().join("scripts/needs.sh")).unwrap();
     let (_, cases) = script.split_once("case \"$1\" in").unwrap();
@@ -14,7 +15,8 @@ fn known_requirements() -> Vec<String> {
     labels.flat_map(|label| label.split(" | ")).map(str::to_owned).collect()
 }
 
-/// Whether an attribute has the form `#[ignore = "long; exclusive; needs A, B"]`, with any of the three terms.
+/// Returns whether an `#[ignore = "…"]` attribute declares a valid test tier. The reason must be a semicolon-separated
+/// list of `long`, `nightly`, `exclusive` or `needs A, B`.
 pub(crate) fn declares_a_tier(attribute: &str) -> bool {
     let Some(reason) = attribute.strip_prefix("#[ignore = \"").and_then(|rest| rest.strip_suffix("\"]")) else {
         return false;

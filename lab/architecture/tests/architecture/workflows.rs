@@ -1,4 +1,5 @@
-//! Checks that the hosted workflows, which no test can run, call only tested scripts and leave out none of their parts.
+//! Checks that the GitHub workflows call only tested scripts, and run every part listed in each script's `PARTS` array.
+//! Tests cannot run the workflows themselves.
 
 use std::fs;
 
@@ -8,14 +9,14 @@ fn read(file: &str) -> String {
     fs::read_to_string(root().join(file)).unwrap()
 }
 
-/// The parts that a script declares, sorted.
+/// Returns the sorted names in a CI script's `PARTS` array, which lists the steps that can run separately.
 fn parts_of_script(script: &str) -> Vec<String> {
     let text = read(script);
     let declared = text.lines().find_map(|line| line.strip_prefix("PARTS=(")?.strip_suffix(')')).unwrap();
     sorted(declared.split(' '))
 }
 
-/// The parts in a workflow's matrix, sorted.
+/// Returns the sorted names listed under `parts:` in a GitHub workflow's job matrix.
 fn parts_of_workflow(workflow: &str) -> Vec<String> {
     let text = read(workflow);
     let rows = text.lines().map(str::trim).skip_while(|line| *line != "parts:").skip(1);

@@ -15,7 +15,7 @@ fn full_command() -> Command {
     ["bench", "replay", "chaos"].into_iter().fold(product, |product, name| {
         let harness_command = harness.find_subcommand(name).expect("the test harness has the command").clone();
         product.mut_subcommand(name, |existing| {
-            // `bench load` belongs to the product
+            // Preserve `bench load`, which the `seriatim` binary defines and the test harness does not.
             let load = existing.find_subcommand("load").cloned();
             load.into_iter().fold(harness_command, Command::subcommand)
         })

@@ -27,8 +27,8 @@ pub(crate) enum Maintenance {
     ProverRestart,
 }
 
-/// The start time of each maintenance operation, as a percentage of the run's duration. Pruning takes effect a fifth of
-/// the run later.
+/// The start time of each maintenance operation, as a percentage of the run's duration. Pruning deletes data only after
+/// the retention period, which is a fifth of the run.
 const SCHEDULE: [(u32, Maintenance); 5] = [
     (10, Maintenance::NodeRestart),
     (20, Maintenance::NodeReplacement),
@@ -41,14 +41,14 @@ const SCHEDULE: [(u32, Maintenance); 5] = [
 #[derive(Debug, Serialize)]
 pub(super) struct MaintenanceTime {
     pub(super) what: Maintenance,
-    /// Seconds since the measurement began.
+    /// The operation's start time, in seconds since the measurement began.
     pub(super) at: f64,
     pub(super) seconds: f64,
     /// The size of the ledger replica or backup that the operation created; 0 for other operations.
     pub(super) bytes: u64,
 }
 
-/// The size of a node's tables, without its log and the files that only snapshots hold.
+/// Returns the size of a node's ledger database in bytes, excluding the Raft log and the snapshot directory.
 pub(super) fn ledger_bytes(cluster: &LocalCluster, position: usize) -> u64 {
     let entries = std::fs::read_dir(cluster.directory().join(format!("node-{}/ledger", position + 1)))
         .into_iter()
@@ -116,7 +116,7 @@ impl Maintenance {
                 return Ok(ledger_bytes(cluster, follower));
             }
             Self::Backup => {
-                // a backup cannot be taken from a node that is still catching up
+                // Wait for all nodes to catch up, because a backup cannot be taken from a lagging node.
                 await_applied(cluster).await?;
                 let repository = cluster.directory().join("backups");
                 run_cli(&["backups", "run", "--once", &repository.to_string_lossy()], &address).await?;
@@ -187,7 +187,7 @@ async fn await_applied(cluster: &LocalCluster) -> anyhow::Result<()> {
     await_goal("a node's log", goal, async || indexes().await.min()?).await
 }
 
-/// Waits until the newest batch is attested. Returns the number of transactions up to it.
+/// Waits until the newest batch is attested. Returns the ledger's transaction count at the end of that batch.
 pub(super) async fn await_proofs(client: &Client) -> anyhow::Result<u64> {
     let head = client.position(Consistency::Linearizable).await?;
     await_goal("the prover", head.batch, async || {

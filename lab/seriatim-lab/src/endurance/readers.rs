@@ -28,10 +28,10 @@ pub(crate) struct ReaderPlan {
 #[derive(Debug, Serialize)]
 pub(super) struct ReaderReport {
     pub(super) subscribers: usize,
-    /// The updates that subscribers received, excluding progress reports.
+    /// The number of updates that subscribers received, excluding progress reports.
     pub(super) updates: u64,
     pub(super) reads: u64,
-    /// The latency of settlements in each period.
+    /// The settlement latency while the readers ran, with one entry per reporting interval.
     pub(super) latency_ms: Vec<Latency>,
 }
 
@@ -44,7 +44,8 @@ pub(super) struct Readers {
 }
 
 impl Readers {
-    /// Each subscriber watches one of `parties`, and each read looks up a random transaction of `history`.
+    /// Starts the subscriber and reader tasks. Each subscriber watches one of `parties`, and each read looks up a
+    /// random transaction from `history`.
     pub(super) async fn start(
         plan: ReaderPlan,
         clients: Vec<Client>,
@@ -58,7 +59,8 @@ impl Readers {
             reads: Arc::default(),
         };
         for (number, client) in (0..plan.subscribers).zip(clients.iter().cycle()) {
-            // pairs trade in turn, so watching adjacent parties would deliver the updates in bursts
+            // Spread the subscribers evenly over the parties. Adjacent parties trade one after another, so watching
+            // them would deliver the updates in bursts.
             let watch = Watch { parties: vec![parties[number * parties.len() / plan.subscribers]], ..Watch::default() };
             let (mut updates, count) = (client.updates(&watch).await?, Arc::clone(&readers.updates));
             readers.tasks.spawn(async move {

@@ -80,7 +80,7 @@ impl EnduranceReport {
         periods.map(|(_, latency)| latency.p99).reduce(f64::max)
     }
 
-    /// Compares the measurements with the performance targets, and stores the results in `bars`.
+    /// Compares the measurements with the performance targets, and records in the report whether each target was met.
     pub(super) fn compare_with_targets(&mut self) {
         let operation = |what| self.operations.iter().find(|timing| timing.what == what);
         let against_control = |during_transfer| Some(self.worst_p99(during_transfer)? / self.control_latency_ms?.p99);

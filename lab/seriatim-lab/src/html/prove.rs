@@ -122,7 +122,7 @@ fn charts(report: &ProveReport) -> [Chart; 3] {
     let by_size = |value: &dyn Fn(&ProveRow) -> f64| {
         MODES.map(|proving_mode| {
             let rows = report.rows.iter().filter(is_in_size_sweep).filter(|row| row.proving_mode == proving_mode);
-            // a logarithmic axis: one tick per power of ten
+            // Plot the logarithm of the size, so that the x axis has one tick per power of ten.
             ChartLine::new(proving_mode.name(), rows.map(|row| (size(row).log10(), value(row))).collect())
         })
     };

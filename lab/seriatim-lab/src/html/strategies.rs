@@ -5,7 +5,7 @@ use crate::strategies::report::{Curve, ExpectedRelation, FigureRow, StrategiesRe
 use bench::html::{Chart, ChartLine, Page};
 use bench::report::u64_to_f64;
 
-/// The column names of the table of figures, for HTML and terminal output.
+/// The column names of the table that compares measured and predicted values, for HTML and terminal output.
 pub const STRATEGY_COLUMNS: [&str; 6] = ["strategy", "figure", "model", "measured", "ratio", "holds"];
 
 /// Renders the strategy benchmark's report as HTML.
@@ -141,10 +141,10 @@ fn charts(report: &StrategiesReport) -> Vec<Chart> {
     charts
 }
 
-/// Strategies that hold many positions.
+/// The strategies that spread a balance over many positions. The report charts their unspent position counts.
 const POOLING_STRATEGIES: [&str; 3] = ["bookkeeping", "shards", "p99"];
 
-/// Returns the run with the most unspent positions among the runs of the strategy `kind`, for the chart.
+/// Returns the run of the strategy `kind` that had the highest peak number of unspent positions.
 fn run_with_most_positions<'a>(report: &'a StrategiesReport, kind: &str) -> Option<&'a ScenarioResult> {
     let peak_positions = |run: &ScenarioResult| run.live_positions.iter().map(|(_, unspent)| *unspent).max();
     let runs = report.runs.iter().filter(|run| run.strategy.split(':').next() == Some(kind));

@@ -17,9 +17,9 @@ use ledger::{
     Sequence, Terms, TermsId, TransactionId,
 };
 
-/// Log time of all measurements; its value does not matter.
+/// The fixed log time that all microbenchmarks use. The value is arbitrary.
 pub(crate) const NOW: LogTime = LogTime::from_unix_millis(1_000_000);
-/// Expiry of transactions and allocations; after [`NOW`].
+/// The expiry time of the microbenchmarks' transactions and allocations. It is later than [`NOW`], so nothing expires.
 const EXPIRY: LogTime = LogTime::from_unix_millis(2_000_000);
 
 /// Returns the identity of the ledger that the microbenchmarks use.
@@ -66,7 +66,7 @@ pub(crate) fn certified_bundle_from_bytes<B: AsRef<[u8]>>(
     CertifiedBundle { bundle, certificates }
 }
 
-/// Two-party settlements whose proposals are already in the state.
+/// Signed two-party settlement transactions, together with a ledger state that already contains their proposals.
 pub(crate) struct MicroMarket {
     /// The settling transactions, one for each pair of parties.
     pub(crate) settlements: Vec<SignedTransaction>,
@@ -117,7 +117,8 @@ pub(crate) fn decode_signed(transaction: &SignedTransaction) -> ReceivedTransact
     ReceivedTransaction::decode(transaction.bytes()).expect("a signed transaction decodes")
 }
 
-/// Admits a bundle under a validator set that contains only [`validator_key`].
+/// Checks a bundle's certificate against a validator set that contains only [`validator_key`], and returns the bundle
+/// ready to apply.
 pub(crate) fn admit_bundle(certified: &CertifiedBundle) -> AdmittedBundle<'_> {
     let validators = ValidatorSet { epoch: 1, required: 1, keys: [validator_key().party()].into() };
     AdmittedBundle::admit(certified, &validators, &Limits::V1).expect("the validator certified the bundle")

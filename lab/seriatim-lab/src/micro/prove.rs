@@ -24,11 +24,12 @@ const TRANSACTIONS_PER_BATCH: usize = 1_000;
 const WARM_UP_ISSUANCES: usize = 20;
 /// The number of outputs that each issuance transaction creates.
 const OUTPUTS_PER_ISSUANCE: usize = 50;
-/// Each measurement is repeated until it has taken this much CPU time, or has run `REPETITIONS_MAX` times.
+/// The minimum total CPU time of a measurement. The work is repeated until it reaches this time, up to
+/// `REPETITIONS_MAX` times.
 const MEASUREMENT_TIME_MIN: Duration = Duration::from_millis(60);
 const REPETITIONS_MAX: u32 = 5_000;
-/// The number of chunks measured with a fresh solver per chunk. As with `ONE_SOLVER_CHUNKS`, more chunks would take
-/// minutes and give the same result.
+/// The number of chunks to prove in [`ProvingMode::FreshSolver`] mode. Without a cache, more chunks would take minutes
+/// and give the same result.
 const FRESH_SOLVER_CHUNKS: usize = 5;
 const ONE_SOLVER_CHUNKS: usize = 5;
 
@@ -37,25 +38,25 @@ const ONE_SOLVER_CHUNKS: usize = 5;
 pub struct ProveOptions {
     /// The generated workloads to measure.
     pub cases: Vec<ProveCase>,
-    /// A Bitcoin block in consensus serialization.
+    /// An optional Bitcoin block to prove, as raw bytes in Bitcoin's consensus serialisation.
     pub block: Option<Vec<u8>>,
-    /// A ledger's recorded batches, starting with the first, in the encoding that nodes send. If empty, this
-    /// measurement is skipped.
+    /// A real ledger's batches to prove, from its first batch onwards, in the encoding that nodes send. If the list is
+    /// empty, this measurement is skipped.
     pub recorded_batches: Vec<Vec<u8>>,
-    /// Whether to measure only the linear checker.
+    /// Whether to measure only the linear checker, which replays transactions without a solver.
     pub checker_only: bool,
 }
 
 /// The parameters of one generated workload in the proving benchmark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProveCase {
-    /// The kind of transactions.
+    /// The kind of transactions to generate.
     pub workload: ProveWorkload,
     /// The percentage of transactions that are rejected because their input is already spent.
     pub contention_percent: usize,
-    /// Length of the chains of dependent transactions; 1 for none.
+    /// The length of each chain of dependent transactions. A length of 1 generates no chains.
     pub depth: usize,
-    /// Number of transactions.
+    /// The number of transactions to generate.
     pub size: usize,
 }
 
@@ -113,7 +114,7 @@ pub fn prove(options: &ProveOptions, progress: &mut dyn FnMut(usize, usize)) -> 
     Ok(report)
 }
 
-/// The chunks to measure, with a replay of everything before them.
+/// The evidence chunks whose proving time is measured, with the checker's replay state from before those chunks.
 struct MeasuredChunks {
     replay_before: Replay,
     /// Chunks that are replayed after `replay_before` and before the measurement. A freshly cloned replay has no spare
@@ -211,7 +212,7 @@ fn measure(labels: &RowLabels<'_>, evidence: &MeasuredChunks, checker_only: bool
                    chunks: &[Chunk],
                    fresh_solver_rate: Option<f64>,
                    work: &mut dyn FnMut(&[Chunk]) -> (SolverTotals, Duration)| {
-        // repetition reduces the weight of cold caches and of other work on the machine
+        // Repeat the work and average its time, to reduce noise from cold CPU caches and other processes.
         let (mut time, mut repetitions) = (Duration::ZERO, 0_u32);
         let totals = loop {
             let (totals, elapsed) = work(chunks);
@@ -249,7 +250,7 @@ fn measure(labels: &RowLabels<'_>, evidence: &MeasuredChunks, checker_only: bool
         let mut replay = evidence.warmed_up_replay();
         let (mut totals, mut time) = (SolverTotals::default(), Duration::ZERO);
         for chunk in chunks {
-            // A real prover has just read the chunk. Clone it, so that it is in the CPU cache here too.
+            // Clone the chunk to load it into the CPU cache, as in a real prover that has just read the chunk.
             let chunk = chunk.clone();
             let (chunk_totals, elapsed) = timed(|| replay_chunks(std::slice::from_ref(&chunk), &mut replay));
             (totals, time) = (totals.plus(chunk_totals), time + elapsed);

@@ -37,7 +37,7 @@ pub(crate) fn measure(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// A replica's state, and the number of entries that it has applied.
+/// A RocksDB-backed ledger replica for benchmarks, which applies log entries directly, without Raft.
 pub(crate) struct StoredReplica {
     state: LedgerState,
     applied_entries: u64,
@@ -64,7 +64,8 @@ impl StoredReplica {
         self.submit_unchecked(&bytes)
     }
 
-    /// Like [`Self::submit`], from encoded transactions, which the validator certifies without any check.
+    /// Certifies encoded transactions without validating them, applies them as one bundle, and returns the resulting
+    /// batch.
     pub(crate) fn submit_unchecked(&mut self, transactions: &[Vec<u8>]) -> Arc<BatchRecord> {
         let epoch = self.state.configuration().validators.epoch;
         let bundle = certified_bundle_from_bytes(transactions, self.state.head().size, epoch);
@@ -85,7 +86,8 @@ impl StoredReplica {
         Ok(BatchClaims::from_record(&record)?)
     }
 
-    /// Issues outputs and flushes them. Returns the time of the flush alone, with one sync of the store.
+    /// Issues new outputs and flushes them to the store. Returns only the duration of the flush, which includes one
+    /// disk sync.
     fn issue_and_time_flush(&mut self) -> Duration {
         let issuer = derive_party_key(0, "issuer");
         let asset = AssetType { issuer: issuer.party(), symbol: "X".parse().expect("a letter") };

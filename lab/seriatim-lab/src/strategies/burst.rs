@@ -12,7 +12,7 @@ use bench::report::{u64_to_f64, usize_to_f64};
 
 /// Number of settlements in a burst.
 pub(super) const SETTLEMENT_COUNT: usize = 1_000;
-/// Maximum number of positions that one transaction of a plan creates.
+/// The maximum number of positions that one transaction creates when the `split` strategy divides a position.
 const FAN_OUT_MAX: usize = 1_000;
 
 /// Returns a burst scenario in which each settlement sells one unit.
@@ -28,7 +28,8 @@ pub(super) fn scenario_with_large_last_request(name: impl Into<String>, strategy
     scenario(name, strategy).with_sizes(SizeDistribution::OnesThenAll { unit_requests: ones, holding: total })
 }
 
-/// The rows for a burst whose requests all spend the same position.
+/// Returns the report rows for a burst under the `naive` strategy, in which all requests spend the same position and
+/// exactly one should commit.
 pub(super) fn naive_rows(label: &str, measured: &ScenarioResult) -> [FigureRow; 3] {
     let losers = u64_to_f64(measured.winners.values().sum());
     let row = |figure, expected, actual| FigureRow::new(label, figure, "", ExpectedRelation::About, expected, actual);
@@ -39,11 +40,12 @@ pub(super) fn naive_rows(label: &str, measured: &ScenarioResult) -> [FigureRow; 
     ]
 }
 
-/// The report label of the burst that uses the planner's split plan. The label is the same for every plan, so that
+/// The report label of the burst that uses the fastest [`SplitPlan`]. The label omits the plan's details, so that
 /// reports stay comparable.
 pub(super) const PLANNED_BURST_LABEL: &str = "1,000, the planner's plan";
 
-/// Computes the fastest split plan for a burst, and adds a description of the plan to the report.
+/// Computes the fastest way to split one position for a burst of settlements, and describes the resulting plan in the
+/// report.
 pub(super) fn fastest_plan(model: &CostModel, report: &mut StrategiesReport) -> SplitPlan {
     let bounds = PlanBounds { fan_out_max: FAN_OUT_MAX, batch_max: model.settlements_max };
     let plan = SplitPlan::fastest(SETTLEMENT_COUNT, model, &bounds);

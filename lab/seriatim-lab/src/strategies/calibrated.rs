@@ -1,4 +1,5 @@
-//! Reproduces the predictions of the slow-ledger cost model on a cluster that follows it.
+//! The calibrated benchmark: runs the contention strategies on a cluster that emulates a slow ledger, and compares the
+//! results with the cost model's predictions.
 
 use std::time::Duration;
 
@@ -13,46 +14,49 @@ use super::testbed::Testbed;
 use super::{ArrivalPattern, Scenario, burst, participants};
 use bench::report::{truncate_to_u64, u64_to_f64, usize_to_f64};
 
-/// The number of hot parties in the per-position scenarios. It is high enough that the ledger, not the positions,
-/// limits throughput.
+/// The number of sellers, each with one contended position, in the `per-position` scenarios. It is high enough that the
+/// ledger, not the positions, limits throughput.
 const HOT_POSITION_COUNT: usize = 256;
 /// The shard counts to measure, chosen to show where throughput stops increasing.
 const SHARD_COUNTS: [usize; 7] = [1, 10, 50, 100, 128, 188, 256];
-/// Batch sizes for the curve of sequential batches.
+/// The batch sizes, in settlements per transaction, at which the `batching` strategy is measured.
 const BATCH_SIZES: [usize; 6] = [1, 2, 5, 10, 25, 50];
 const SECOND: Duration = Duration::from_secs(1);
-/// The cost of a netting transaction in the cost model's units, taken to equal the most expensive transaction.
+/// The assumed cost of a netting transaction, as a multiple of a transaction's fixed cost. It equals the cost of the
+/// model's most expensive transaction.
 const NETTING_COST_UNITS: f64 = 3.0;
-/// How long requests are gathered before a burst is planned.
+/// How long the `split` strategy collects requests before it starts to settle them.
 const GATHER_TIME: Duration = Duration::from_millis(2);
 
-/// A section of the calibrated benchmark that can be run separately.
+/// A separately runnable section of the calibrated benchmark, which compares strategies with the cost model's
+/// predictions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CalibratedPart {
-    /// All requests spend the same position at once.
+    /// Measures the `naive` strategy, in which all requests try to spend the same position at once.
     Naive,
-    /// One settlement after another.
+    /// Measures the `serial` strategy, which runs one settlement at a time.
     Serial,
-    /// Bursts whose size is known in advance, settled according to a split plan.
+    /// Measures the `split` strategy, which splits a position in advance to settle a burst of known size in parallel.
     Split,
-    /// One batch after another.
+    /// Measures the `batching` strategy, which runs one multi-settlement transaction at a time.
     Batching,
-    /// Many hot positions, each with its own queue.
+    /// Measures the `per-position` strategy, which has a separate queue for each contended position.
     PerPosition,
-    /// Bookkeeping: positions that may be negative.
+    /// Measures the `bookkeeping` strategy, which avoids contention by creating negative positions under a grant.
     Bookkeeping,
-    /// A pool of positions of equal size.
+    /// Measures the `shards` strategy, which divides a balance into a pool of equal positions.
     Shards,
-    /// A pool of positions sized by the 99th percentile of the requests.
+    /// Measures the `p99` strategy, whose pooled positions are sized by the 99th percentile of the requested
+    /// quantities.
     P99,
-    /// Settlements that need a large part of the holding.
+    /// Measures settlements that need most or all of the seller's balance.
     Large,
-    /// Commands, whose inputs are chosen after ordering.
+    /// Measures the `command` strategy, in which the ledger selects the inputs when it applies a transaction.
     Command,
 }
 
 impl CalibratedPart {
-    /// All parts, in the order of the table.
+    /// All sections of the benchmark, in the order in which the report lists them.
     pub const ALL: [Self; 10] = [
         Self::Naive,
         Self::Serial,
@@ -66,7 +70,7 @@ impl CalibratedPart {
         Self::Large,
     ];
 
-    /// The part's name on the command line.
+    /// Returns the name that selects this benchmark section in the `--part` option.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -84,7 +88,7 @@ impl CalibratedPart {
     }
 }
 
-/// Runs one part and adds its rows to the report.
+/// Runs one section of the calibrated benchmark, and adds its results to the report.
 pub async fn run_part(
     testbed: &Testbed,
     part: CalibratedPart,
@@ -241,7 +245,7 @@ impl CalibratedBenchmark<'_> {
             value: "settlements per second".to_owned(),
             points,
         });
-        // all fifty are proposed together and settled together
+        // Measure the latency of a single batch, in which all 50 trades are proposed together and settled together.
         let strategy = StrategyConfig::Batching { batch: 50, linger: Duration::from_millis(50) };
         let scenario = Scenario::new("one batch of 50 at a time", strategy, closed_loop(50, SECOND, 6 * SECOND));
         let measured = self.measure(&scenario).await?;
@@ -260,7 +264,7 @@ impl CalibratedBenchmark<'_> {
 
     async fn measure_per_position(&mut self) -> PartResult {
         let label = "per position";
-        // each position needs one batch in flight and another that is collecting requests
+        // Send enough concurrent requests for each position to fill its next batch while one batch is in flight.
         for (batch, in_flight) in [(1, 400), (50, 3 * 50 * HOT_POSITION_COUNT)] {
             let strategy = StrategyConfig::PerPosition { batch, linger: linger(batch) };
             let many_positions = Scenario::new(
@@ -288,14 +292,15 @@ impl CalibratedBenchmark<'_> {
             closed_loop(16_000, 3 * SECOND, LOCKSTEP_RUN_DURATION),
         );
         self.measure_throughput(label, batched).await?;
-        // proposals are batched so that the ledger has room for 500 settlements per second
+        // Batch the proposals, so that the ledger has enough capacity left for 500 settlements per second.
         let at_500 = Scenario::new("500 settlements/s", strategy(1), open_loop(500, 2 * SECOND, 8 * SECOND))
             .with_proposals_per_transaction(50);
         let measured = self.measure(&at_500).await?;
         let netting = measured.upkeep_per_second;
         let share = netting * self.costs.work_fixed * NETTING_COST_UNITS;
         let unspent = measured.live_positions.iter().map(|(_, unspent)| *unspent).max().unwrap_or_default();
-        // each of the two assets is netted at 100 positions; add the positions created during one netting transaction
+        // Compute the upper bound on unspent positions. Each of the two assets accumulates 100 positions before netting
+        // starts, plus the positions created while the netting transaction is in flight.
         let bound = 2.0 * (100.0 + 500.0 * (self.costs.latency(0) + self.costs.latency(1)));
         self.add_row(FigureRow::new(
             label,
@@ -343,7 +348,8 @@ impl CalibratedBenchmark<'_> {
             let mut knee = Curve::for_shard_pool(batch);
             for shards in SHARD_COUNTS {
                 let strategy = StrategyConfig::Shards { target: shards, batch, linger: linger(batch) };
-                // enough in flight that every shard always has work: proposals take about as long as settlements
+                // Compute how many requests must be in flight to keep every shard busy. Include the proposal's latency,
+                // which is about as long as the settlement's.
                 let capacity = self.costs.capacity(batch);
                 let rate = self.costs.predicted_rate(&strategy, 1).unwrap_or(capacity);
                 let waiting = rate * (self.costs.latency(0) + self.costs.latency(batch));
@@ -396,10 +402,12 @@ impl CalibratedBenchmark<'_> {
         Ok(())
     }
 
-    /// Measures large requests on a shard pool: several that each need more than half of the remaining balance, one
-    /// that needs the whole balance, and one that needs the whole remainder after many small requests. A request that
-    /// leaves enough funds for the next must not delay it, so several large requests take less time than on a single
-    /// position.
+    /// Measures large requests under the `shards` strategy in three cases: eight requests that each take 55 % of the
+    /// remaining balance, one request for the whole balance, and one request for the balance left by 999 small
+    /// requests.
+    ///
+    /// A request that leaves enough funds for the next request must not delay it, so the shards should be faster than a
+    /// single position.
     async fn measure_large_requests(&mut self) -> PartResult {
         let strategy = StrategyConfig::Shards { target: 100, batch: 1, linger: Duration::ZERO };
         let total = saturating::to_u64(participants::Participants::initial_stock());
@@ -447,11 +455,12 @@ fn open_loop(rate: u32, warm_up: Duration, duration: Duration) -> ArrivalPattern
     ArrivalPattern::OpenLoop { rate, warm_up, duration }
 }
 
-/// The duration of runs whose clients propose and settle almost in lockstep. It spans many cycles, so that the partial
-/// cycles at the start and end barely affect the result.
+/// The duration of runs in which requests complete in synchronised waves. The run spans many waves, so that the partial
+/// waves at its start and end barely affect the result.
 const LOCKSTEP_RUN_DURATION: Duration = Duration::from_secs(12);
 
-/// How long a batch waits for more requests: short compared with the model's latencies, and zero without batches.
+/// Returns how long a batch waits for more requests. The wait is short compared with the cost model's latencies, and
+/// zero for a batch size of 1.
 const fn linger(batch: usize) -> Duration {
     if batch > 1 { Duration::from_millis(5) } else { Duration::ZERO }
 }

@@ -33,12 +33,13 @@ const MEASUREMENT_PARTS: u32 = 5;
 /// Number of proposals that are made concurrently before a burst.
 const CONCURRENT_PROPOSALS: usize = 2_000;
 
-/// The throughput and latency of a run, or of a part of it.
+/// The throughput and latency of a whole run, or of one time interval within a run.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
 pub struct Performance {
     /// Settlements per second.
     pub settlements_per_second: f64,
-    /// Like [`ScenarioResult::latency_ms`], for the settlements that began in this part.
+    /// The latency from proposal to settlement outcome, in milliseconds, of the settlements that started in the
+    /// measured interval.
     pub latency_ms: Latency,
 }
 
@@ -64,9 +65,10 @@ pub struct ScenarioResult {
     pub failed: BTreeMap<String, u64>,
     /// Number of settlements whose outcome is unknown.
     pub unknown: u64,
-    /// Latency from the proposal (in an open loop: from the time at which it was due) to the settlement's outcome.
+    /// The latency from submitting the proposal to receiving the settlement's outcome, in milliseconds. In an open
+    /// loop, it is measured from the scheduled start time.
     pub latency_ms: Latency,
-    /// The results of each fifth of the measurement; empty for a burst.
+    /// The throughput and latency in each of the measurement's five equal time intervals. Empty for a burst scenario.
     pub parts: Vec<Performance>,
     /// The latency from handing a request to the strategy until the settlement's outcome, excluding the proposal.
     pub settle_latency_ms: Latency,
@@ -75,9 +77,9 @@ pub struct ScenarioResult {
     /// When the last outcome of a burst arrived.
     #[serde(skip)]
     pub burst_ended: Option<Instant>,
-    /// Number of the hot parties' transactions that committed.
+    /// The number of the sellers' transactions that committed.
     pub transactions: u64,
-    /// The fraction of the hot parties' sequenced transactions that were rejected.
+    /// The fraction of the sellers' sequenced transactions that were rejected.
     pub wasted_share: f64,
     /// Number of requests that were sent again.
     pub retries: u64,
@@ -89,16 +91,17 @@ pub struct ScenarioResult {
     pub upkeep: u64,
     /// Netting and rebalancing transactions per second.
     pub upkeep_per_second: f64,
-    /// Number of settlements that used the remainder of a p99 pool.
+    /// The number of settlements that the `p99` strategy funded from its remainder position, which holds the balance
+    /// outside the pool of shards.
     pub on_remainder: u64,
     /// The number of times that a competing transaction spent a strategy's input first.
     pub lost_races: u64,
-    /// Samples of the hot parties' unspent position count, as (seconds since the start, count).
+    /// Samples of the sellers' total number of unspent positions, as (seconds since the start, count).
     pub live_positions: Vec<(f64, u64)>,
     /// For each transaction that won a race for an input, the number of rejections that identified it as the spender.
     #[serde(skip)]
     pub winners: BTreeMap<TransactionId, u64>,
-    /// The acknowledged transactions.
+    /// The ids of the transactions that the ledger reported as committed, for the final audit.
     #[serde(skip)]
     pub acknowledged: Vec<TransactionId>,
     /// The issued quantity of each asset.
@@ -112,7 +115,7 @@ impl ScenarioResult {
         Performance { settlements_per_second: self.settlements_per_second, latency_ms: self.latency_ms }
     }
 
-    /// Extracts one figure from each part of the measurement.
+    /// Returns one value per time interval of the measurement, extracted by `figure`.
     #[must_use]
     pub fn samples(&self, figure: fn(&Performance) -> f64) -> Vec<f64> {
         self.parts.iter().map(figure).collect()
@@ -128,7 +131,7 @@ struct OutcomeTally {
     /// contains.
     transactions: BTreeMap<TransactionId, (Instant, u64)>,
     latency: Histogram<u64>,
-    /// The latencies of each part of the measurement.
+    /// One latency histogram for each time interval of the measurement.
     latency_by_part: Vec<Histogram<u64>>,
     settle_latency: Histogram<u64>,
     failed: BTreeMap<String, u64>,
@@ -195,14 +198,14 @@ impl OutcomeTally {
         *self.failed.entry(reason).or_default() += 1;
     }
 
-    /// The index of the part of the measurement to which this time belongs.
+    /// Returns the index of the measurement interval that contains the time `at`.
     fn part_index(&self, at: Instant) -> Option<usize> {
         let (begin, end) = self.window?;
         let part = ((at - begin).as_nanos() * u128::from(MEASUREMENT_PARTS)).checked_div((end - begin).as_nanos())?;
         usize::try_from(part).ok()
     }
 
-    /// The results of each part of the measurement.
+    /// Returns the throughput and latency of each time interval of the measurement.
     fn parts(&self, scale: f64) -> Vec<Performance> {
         let performance = |(part, histogram)| Performance {
             settlements_per_second: self.rate(Some(part)) * scale,
@@ -211,7 +214,8 @@ impl OutcomeTally {
         self.latency_by_part.iter().enumerate().map(performance).collect()
     }
 
-    /// Settlements per second, during the whole measurement or a part of it.
+    /// Returns the throughput in the measurement interval with the given index, or over the whole measurement for
+    /// `None`.
     fn rate(&self, part: Option<usize>) -> f64 {
         let is_in_window = |at: Instant| part.is_none() || self.part_index(at) == part;
         let mut outcomes: Vec<(Instant, u64)> =
@@ -227,9 +231,10 @@ impl OutcomeTally {
     }
 }
 
-/// Returns the growth rate of a cumulative count, as the least-squares slope over (time, increment) points. Each point
-/// is placed halfway up its own increment. When all shards report at once, the count grows in steps, and this keeps the
-/// result independent of where the first and last steps fall.
+/// Estimates the growth rate of a cumulative count from (time, increment) points, by least squares.
+///
+/// The count grows in steps when many outcomes arrive at once. The line is fitted through the midpoint of each step, so
+/// that the result does not depend on when the first and last steps occur.
 fn slope(growth: impl Iterator<Item = (f64, f64)>) -> f64 {
     let mut cumulative = 0.0;
     let points: Vec<(f64, f64)> = growth
@@ -301,7 +306,8 @@ struct RawMeasurements {
     initial_metrics: Metrics,
 }
 
-/// Runs a burst; also returns the times of the first request and of the last outcome.
+/// Commits `count` proposals, and then requests all their settlements at once. Returns the measurements, and the times
+/// of the first request and the last successful settlement.
 async fn run_burst(
     participants: &Arc<Participants>,
     sizes: &Mutex<SizeGenerator>,
@@ -362,8 +368,7 @@ async fn run_closed_loop(
     await_load(participants, tally, (begin, end), join_all(workers)).await
 }
 
-/// Runs settlements at a fixed rate. `rate` and the durations are given in model time, before the slowdown factor is
-/// applied.
+/// Runs settlements at a fixed rate. The testbed's slowdown factor divides `rate` and multiplies the durations.
 async fn run_open_loop(
     participants: &Arc<Participants>,
     sizes: &Arc<Mutex<SizeGenerator>>,
@@ -386,7 +391,7 @@ async fn run_open_loop(
             let size = draw_size(sizes);
             let number = usize::try_from(arrival).unwrap_or_default();
             running.spawn(async move { settle_one(&participants, number, size, due, &tally).await });
-            // reap tasks continuously: doing it all at the end would delay the last settlements
+            // Reap finished tasks now, because reaping them all at the end would delay the last settlements.
             while running.try_join_next().is_some() {}
         }
         while running.join_next().await.is_some() {}
@@ -454,7 +459,7 @@ async fn await_load<T>(
     RawMeasurements { tally, unspent_positions, initial_metrics: initial_metrics.unwrap_or_default() }
 }
 
-/// The sum of the hot parties' strategy counters.
+/// Returns the sum of all sellers' strategy metrics.
 fn total_metrics(participants: &Participants) -> Metrics {
     let mut total = Metrics::default();
     for seller in &participants.sellers {

@@ -15,15 +15,15 @@ pub(super) const SETTLEMENTS_MAX: usize = 200;
 /// Transaction latencies and processing times in seconds, taken from the slow-ledger model or fitted to measurements.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub struct Costs {
-    /// Latency of a transaction that settles nothing.
+    /// The base latency of a transaction without any settlements, in seconds.
     pub latency_fixed: f64,
-    /// Latency that each settlement adds.
+    /// The latency that each settlement adds to a transaction, in seconds.
     pub latency_per_settlement: f64,
     /// The processing time of a transaction without settlements, at the ledger's full capacity.
     pub work_fixed: f64,
     /// The processing time that each settlement adds to `work_fixed`.
     pub work_per_settlement: f64,
-    /// Time to apply one command, if known.
+    /// The time to apply one command transaction, in seconds, if known.
     pub command: Option<f64>,
 }
 
@@ -56,7 +56,7 @@ impl Costs {
         }
     }
 
-    /// Latency of a transaction with this many settlements, in seconds.
+    /// Returns the predicted latency, in seconds, of a transaction that contains the given number of settlements.
     #[must_use]
     pub fn latency(&self, settlements: usize) -> f64 {
         self.latency_fixed + self.latency_per_settlement * usize_to_f64(settlements)
@@ -68,14 +68,16 @@ impl Costs {
         usize_to_f64(batch) / self.latency(batch)
     }
 
-    /// Settlements per second that the ledger can carry, with proposals and settlements both in batches of this size.
+    /// Returns the ledger's maximum settlements per second when each transaction contains `batch` proposals or `batch`
+    /// settlements.
     #[must_use]
     pub fn capacity(&self, batch: usize) -> f64 {
         let settlements = usize_to_f64(batch);
         settlements / (2.0 * self.work_fixed + self.work_per_settlement * settlements)
     }
 
-    /// Settlements per second of a strategy with this many hot parties; `None` if the model makes no prediction.
+    /// Returns a strategy's predicted settlements per second with `seller_count` sellers, or `None` if the model makes
+    /// no prediction.
     #[must_use]
     pub fn predicted_rate(&self, strategy: &StrategyConfig, parties: usize) -> Option<f64> {
         let lanes =
@@ -108,7 +110,7 @@ pub fn fit(serial: &[(usize, f64)], saturated: &[(usize, f64)]) -> Option<Costs>
     Some(Costs {
         latency_fixed: latency.intercept,
         latency_per_settlement: latency.slope,
-        // each settlement takes two transactions: the proposal and the settlement
+        // Halve the fixed cost, because each batch takes two transactions: the proposal and the settlement.
         work_fixed: work.intercept / 2.0,
         work_per_settlement: work.slope,
         command: None,

@@ -18,18 +18,20 @@ use bench::report::{truncate_to_u64, usize_to_f64};
 /// The batch sizes to measure. They are shuffled so that batch size does not correlate with the ledger's growth during
 /// the benchmark.
 const SWEEP_BATCH_SIZES: [usize; 7] = [10, 100, 1, 50, 5, 25, 2];
-/// The number of hot parties in batched per-position runs. Like `HOT_POSITIONS_UNBATCHED`, it is enough to saturate the
-/// ledger.
+/// The number of sellers, each with one contended position, in batched runs of the `per-position` strategy. It is
+/// enough to saturate the ledger.
 const HOT_POSITIONS: usize = 128;
 const HOT_POSITIONS_UNBATCHED: usize = 512;
-/// The number of full bookkeeping batches in flight at once. It equals the shard count of the fastest shard pool.
+/// The minimum number of concurrent batches for which the `bookkeeping` strategy's load is sized. It equals the shard
+/// count at which the `shards` strategy is fastest.
 const BOOKKEEPING_BATCHES: usize = 16;
-/// Batches in flight per position: one settles, the next is proposed, and the others wait.
+/// The number of request batches in flight per position. One batch is being settled, the next is being proposed, and
+/// the others are queued.
 const BATCHES_PER_POSITION: usize = 4;
-/// The maximum number of settlements in flight: as many as the fastest ledger settles in one second.
+/// The maximum number of settlements in flight. It equals one second of the ledger's highest throughput.
 const IN_FLIGHT_MAX: usize = 40_000;
-/// The median settlement quantity, in minor units. With `SIZE_SIGMA`, one quantity in a hundred is more than ten times
-/// the median.
+/// The median of the log-normally distributed settlement quantities, in minor units. About 1 % of the quantities exceed
+/// ten times the median.
 const SIZE_MEDIAN: f64 = 1_000.0;
 const SIZE_SIGMA: f64 = 1.0;
 const SIZE_DISTRIBUTION: SizeDistribution = SizeDistribution::LogNormal { median: SIZE_MEDIAN, sigma: SIZE_SIGMA };
@@ -44,7 +46,8 @@ const P99_MAX_MS: f64 = 100.0;
 /// The number of latency runs for each of the best strategies, each on a new ledger. One run is too short, because its
 /// p99 varies by half depending on whether a flush occurs during the run.
 pub const LATENCY_RUNS: usize = 3;
-/// Factor by which the warm-up before a latency run is longer: new nodes allocate most of their memory in the first ten seconds.
+/// The multiplier for the warm-up time of a latency run. These runs use new nodes, which allocate most of their memory
+/// in the first ten seconds.
 const COLD_WARM_UP_FACTOR: u32 = 5;
 
 /// A figure's name, its unit, and the function that extracts its value.
@@ -55,13 +58,15 @@ type FigureDefinition = (&'static str, &'static str, fn(&Performance) -> f64);
 pub struct NativeOptions {
     /// Duration of each run's measurement.
     pub duration: Duration,
-    /// Time before the measurement, excluded from every figure.
+    /// How long the load runs before each measurement starts.
     pub warm_up: Duration,
-    /// The strategies to measure besides the sweep. All but `per-position` have one hot party.
+    /// The contention strategies to measure. `per-position` runs with many sellers, and every other strategy with a
+    /// single seller.
     pub strategies: Vec<StrategyConfig>,
     /// Whether to start with a sweep over batch sizes, to which a cost model is fitted.
     pub sweep: bool,
-    /// Settlements per second to offer each strategy in an open loop, instead of a search for its peak.
+    /// A fixed open-loop load for every strategy, in settlements per second. `None` measures each strategy's peak
+    /// throughput instead.
     pub rate: Option<u32>,
 }
 
@@ -95,18 +100,18 @@ pub fn default_strategies() -> Vec<StrategyConfig> {
     texts.iter().filter_map(|text| text.parse().ok()).collect()
 }
 
-/// Receives the progress of a measurement.
+/// Receives a notification whenever the benchmark starts a run.
 pub trait NativeObserver: Sync {
     /// Called when a run starts. `number` counts from 1 to `total_runs`.
     fn on_run_started(&self, name: &str, number: usize, total_runs: usize);
 }
 
-/// The best strategy so far under one constraint.
+/// The highest-scoring strategy so far in one ranking category (with or without a grant).
 #[derive(Debug, Clone)]
 pub struct BestStrategy {
-    /// The condition under which strategies are compared.
+    /// The label of the ranking category, such as "one position under a grant".
     pub constraint: &'static str,
-    /// The highest-scoring strategy under this constraint.
+    /// The highest-scoring strategy in this ranking category.
     pub strategy: StrategyConfig,
     /// The closed-loop run that measured the strategy's peak throughput.
     pub peak: ScenarioResult,
@@ -117,7 +122,8 @@ pub struct BestStrategy {
 }
 
 impl BestStrategy {
-    /// The row's label. It does not name the strategy, so that reports stay comparable.
+    /// Returns the label of this category's report rows. The label omits the winning strategy's name, so that reports
+    /// stay comparable.
     fn label(&self) -> String {
         format!("best on {}", self.constraint)
     }
@@ -179,12 +185,12 @@ impl<'a> NativeBenchmark<'a> {
         }
     }
 
-    /// The report so far.
+    /// Returns the report, which contains the results of the runs completed so far.
     pub fn report(&mut self) -> &mut StrategiesReport {
         self.report
     }
 
-    /// The best strategy so far under each constraint.
+    /// Returns the highest-scoring strategy so far in each ranking category.
     pub fn best_strategies(&self) -> Vec<BestStrategy> {
         self.best.iter().flatten().cloned().collect()
     }
@@ -205,8 +211,8 @@ impl<'a> NativeBenchmark<'a> {
         ArrivalPattern::ClosedLoop { in_flight, warm_up: self.options.warm_up, duration: self.options.duration }
     }
 
-    /// Measures batches of every size, one after another on a single position, and on enough positions to keep the ledger busy.
-    /// The costs that are fitted to the result predict the later runs.
+    /// Measures throughput at each batch size, both on a single position and on enough positions to saturate the
+    /// ledger. Then fits a cost model to the results, to predict the later runs.
     pub async fn sweep_batch_sizes(&mut self, testbed: &Testbed) -> Result<(), participants::ScenarioFault> {
         let (mut serial_rates, mut saturated_rates) = (Vec::new(), Vec::new());
         for batch in SWEEP_BATCH_SIZES {
@@ -261,9 +267,10 @@ impl<'a> NativeBenchmark<'a> {
     }
 
     /// Measures one strategy's peak throughput in a closed loop, then offers two fractions of that peak in an open
-    /// loop. Strategies in the "one position with constraints" category also settle the whole holding while other
-    /// settlements are in flight. `serial` has no open-loop runs, because requests would only queue. `naive` and
-    /// `split` run one burst each.
+    /// loop.
+    ///
+    /// `batching`, `shards` and `p99` also settle the whole remaining balance while other settlements are in flight.
+    /// `serial` has no open-loop runs, because requests would only queue. `naive` and `split` run one burst each.
     pub async fn measure_strategy(
         &mut self,
         testbed: &Testbed,
@@ -314,8 +321,8 @@ impl<'a> NativeBenchmark<'a> {
         Ok(())
     }
 
-    /// Measures a burst with the fastest split plan for the fitted costs, or for the slow-ledger model if no costs were
-    /// fitted.
+    /// Measures a burst of settlements under the `split` strategy. The split is planned with the fitted cost model if
+    /// there is one, and otherwise with the slow-ledger model.
     async fn measure_split(&mut self, testbed: &Testbed, gather: Duration) -> Result<(), participants::ScenarioFault> {
         let fitted = self.costs.as_ref().map(Costs::to_cost_model);
         let plan = burst::fastest_plan(&fitted.unwrap_or(CostModel::SLOW_LEDGER), self.report);
@@ -380,7 +387,8 @@ impl<'a> NativeBenchmark<'a> {
             let row = FigureRow::new(&label, SLOW_LEDGER_THROUGHPUT, "1/s", ExpectedRelation::Beside, model, rate);
             self.report.rows.push(row.with_samples(rates));
         }
-        // in a closed loop, the mean latency is the number in flight divided by the rate, whatever the strategy does
+        // Report the number of requests in flight, because a closed loop's mean latency is that number divided by the
+        // throughput, whatever the strategy.
         self.report.rows.push(FigureRow::without_prediction(
             &label,
             "in flight, closed loop",
@@ -410,7 +418,7 @@ impl<'a> NativeBenchmark<'a> {
         curves.push(knee);
     }
 
-    /// Offers a share of the strategy's peak rate, in an open loop.
+    /// Measures the strategy under an open-loop load of `percent` percent of its peak throughput.
     async fn measure_below_peak(
         &mut self,
         testbed: &Testbed,
@@ -425,7 +433,7 @@ impl<'a> NativeBenchmark<'a> {
         self.measure_at_rate(testbed, strategy, rate, warm_up, name).await
     }
 
-    /// Offers a fixed rate, in an open loop.
+    /// Measures the strategy under an open-loop load of `rate` settlements per second.
     async fn measure_at_rate(
         &mut self,
         testbed: &Testbed,
@@ -443,7 +451,8 @@ impl<'a> NativeBenchmark<'a> {
         self.report_at_rate(label, &format!("{percent} %"), runs);
     }
 
-    /// Reports the medians over runs at a fixed rate.
+    /// Adds the median throughput, the median latency percentiles and the mean rejection rate of fixed-rate `runs` to
+    /// the report.
     fn report_at_rate(&mut self, label: &str, rate: &str, runs: &[ScenarioResult]) {
         let figures: [FigureDefinition; 4] = [
             ("throughput", "1/s", |performance| performance.settlements_per_second),
@@ -466,7 +475,8 @@ impl<'a> NativeBenchmark<'a> {
         self.report.rows.push(FigureRow::without_prediction(label, figure, "1/s", rejected / usize_to_f64(runs.len())));
     }
 
-    /// Measures the latency of one of the best strategies once more, below its peak.
+    /// Runs a top-ranked strategy at `OFFERED_PERCENT` of its peak throughput, and appends the result to
+    /// `best.latency_runs`.
     pub async fn measure_latency(
         &mut self,
         testbed: &Testbed,
@@ -492,7 +502,7 @@ impl<'a> NativeBenchmark<'a> {
     }
 }
 
-/// Number of hot parties with which a strategy is measured.
+/// Returns the number of sellers, each with one contended position, to use when measuring the strategy.
 const fn hot_party_count(strategy: &StrategyConfig) -> usize {
     match strategy {
         StrategyConfig::PerPosition { batch: 1, .. } => HOT_POSITIONS_UNBATCHED,
@@ -536,11 +546,12 @@ fn run_count(strategy: &StrategyConfig) -> usize {
     }
 }
 
-/// Settlements in flight in a closed loop: enough to fill every transaction that the strategy can have in progress.
+/// Returns how many settlements a closed loop needs in flight to fill all of the strategy's concurrent transactions.
 fn closed_loop_concurrency(strategy: &StrategyConfig, parties: usize) -> usize {
     let lanes = match strategy {
         StrategyConfig::Shards { target, .. } | StrategyConfig::P99 { target, .. } => *target,
-        // Bookkeeping does not limit its own concurrency, and more requests would only queue in the nodes.
+        // Cap the load for the `bookkeeping` strategy, which does not limit its own concurrency. More requests would
+        // only queue in the nodes.
         StrategyConfig::Bookkeeping { batch, .. } => (HOT_POSITIONS / (*batch).max(1)).max(BOOKKEEPING_BATCHES),
         StrategyConfig::Command => HOT_POSITIONS,
         StrategyConfig::Naive

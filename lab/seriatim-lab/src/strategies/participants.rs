@@ -1,4 +1,5 @@
-//! The parties of a scenario with their initial holdings: hot parties, whose stock is sold, and a counterparty that pays cash.
+//! The parties of a benchmark scenario and their initial holdings: sellers, whose stock positions are contended, and
+//! one buyer that pays cash.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,9 +16,9 @@ use super::testbed::Testbed;
 use bench::party::derive_party_key;
 use bench::trade::TradeFault;
 
-/// Initial stock of each hot party.
+/// The quantity of stock issued to each seller at the start of a scenario.
 const INITIAL_STOCK: i128 = 1_000_000_000_000;
-/// The counterparty's initial cash, issued as a single position that it keeps.
+/// The quantity of cash issued to the buyer, as a single position, at the start of a scenario.
 const INITIAL_CASH: i128 = 1_000_000;
 /// Validity of allocations, in milliseconds.
 const ALLOCATION_VALIDITY_MS: u64 = 3_600_000;
@@ -25,7 +26,7 @@ const ALLOCATION_VALIDITY_MS: u64 = 3_600_000;
 const PARTIES_PER_ISSUANCE: usize = 200;
 /// Number of allocations that one transaction withdraws.
 const ALLOCATIONS_PER_WITHDRAWAL: usize = 200;
-/// How long the first proposal of a batch waits for others.
+/// How long the buyer waits for more proposals before it submits a partial batch.
 const PROPOSALS_LINGER: Duration = Duration::from_millis(10);
 /// The timeout of settlement requests. It is as long as any run, because waiting time is part of the measurement.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1_800);
@@ -39,7 +40,7 @@ pub enum ScenarioFault {
     /// The ledger refused a setup or cleanup transaction.
     #[error("before or after the load: {0}")]
     Trade(#[from] TradeFault),
-    /// A strategy cannot be opened.
+    /// A party's contention strategy could not be initialised.
     #[error(transparent)]
     Open(#[from] OpenFault),
     /// A proposal failed.
@@ -53,7 +54,7 @@ impl From<Problem> for ScenarioFault {
     }
 }
 
-/// A hot party and its strategy.
+/// A party that sells stock from a contended position, with the contention strategy that it uses.
 #[derive(Debug, Clone)]
 pub struct Seller {
     /// The party that signs as the seller.
@@ -65,20 +66,20 @@ pub struct Seller {
 /// All parties of a scenario, ready to trade.
 #[derive(Debug)]
 pub struct Participants {
-    /// The client of the hot parties.
+    /// The ledger client that all sellers share.
     pub client: Client,
-    /// The hot parties.
+    /// The selling parties, whose stock positions are contended.
     pub sellers: Vec<Seller>,
-    /// The counterparty's strategy.
+    /// The contention strategy through which the buyer submits its proposals.
     pub buyer: Arc<dyn Strategy>,
     buyer_key: Key,
-    /// The asset that the hot parties sell.
+    /// The asset that the sellers deliver to the buyer.
     pub stock: AssetType,
     /// The asset in which the sellers are paid.
     pub cash: AssetType,
     /// The issued quantity of each asset.
     pub supply: Vec<(AssetType, Quantity)>,
-    /// The transactions that have been acknowledged so far.
+    /// The ids of the committed transactions that issued the initial holdings.
     pub acknowledged: Vec<TransactionId>,
     uses_commands: bool,
 }
@@ -152,13 +153,13 @@ impl Participants {
         })
     }
 
-    /// The initial stock of a hot party.
+    /// Returns the quantity of stock that each seller starts with.
     #[must_use]
     pub const fn initial_stock() -> i128 {
         INITIAL_STOCK
     }
 
-    /// Terms under which this seller sells a quantity of stock for one unit of cash.
+    /// Builds the terms of a trade in which `seller` sells `quantity` units of stock for one unit of cash.
     #[must_use]
     pub fn sale_terms(&self, seller: &Seller, quantity: i128) -> Terms {
         let buyer = self.buyer_key.party();
@@ -201,7 +202,7 @@ impl Participants {
         Ok(acknowledged)
     }
 
-    /// Returns the number of unspent positions of all hot parties, as tracked by their strategies.
+    /// Returns the total number of the sellers' unspent positions, as tracked by their strategies.
     pub fn unspent_positions(&self) -> usize {
         let stocks = |seller: &Seller| seller.strategy.stocks().values().map(|stock| stock.positions()).sum::<usize>();
         self.sellers.iter().map(stocks).sum()

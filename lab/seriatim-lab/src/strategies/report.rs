@@ -16,31 +16,31 @@ const TOLERANCE: f64 = 0.05;
 /// matched by name, so it must not change.
 pub(crate) const SLOW_LEDGER_THROUGHPUT: &str = "throughput, by the document";
 
-/// The name of a figure as tables show it.
+/// Converts a metric's name in the JSON report to the name shown in tables.
 pub(crate) fn caption(figure: &str) -> &str {
     if figure == SLOW_LEDGER_THROUGHPUT { "throughput, by the slow-ledger model" } else { figure }
 }
 
-/// The expected relation of a measured figure to the model's.
+/// How a measured value is expected to compare with the cost model's prediction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ExpectedRelation {
-    /// Equal, within 5 %.
+    /// The measured value must be within 5 % of the prediction.
     About,
-    /// The measured value must not be higher.
+    /// The measured value must not exceed the prediction.
     AtMost,
-    /// The measured value must not be lower.
+    /// The measured value must not be below the prediction.
     AtLeast,
-    /// No expectation: the model's figure is only shown for comparison.
+    /// Any measured value is acceptable. The prediction is shown only for comparison.
     Beside,
 }
 
-/// A measured figure and the model's prediction.
+/// One row of a benchmark report: a measured metric and the cost model's prediction for it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct FigureRow {
     /// The name of the contention strategy.
     pub strategy: String,
-    /// The name of the figure.
+    /// The name of the measured metric, such as throughput.
     pub figure: String,
     /// The model's prediction, if it makes one.
     pub model: Option<f64>,
@@ -50,14 +50,14 @@ pub struct FigureRow {
     pub unit: String,
     /// How the measured value is expected to compare with the prediction.
     pub wanted: ExpectedRelation,
-    /// The values of the individual runs, or of the parts of the run if there was only one. Empty if there is just one
-    /// value.
+    /// The samples behind `measured`: one per run, or one per time interval if there was only one run. Empty if the
+    /// metric was measured only once.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub samples: Vec<f64>,
 }
 
 impl FigureRow {
-    /// A figure with the model's prediction.
+    /// Creates a row that compares `measured` with the prediction `model`.
     #[must_use]
     pub fn new(
         strategy: &str,
@@ -84,14 +84,15 @@ impl FigureRow {
         Self { samples, ..self }
     }
 
-    /// A figure for which the model makes no prediction.
+    /// Creates a row for a metric that the cost model does not predict.
     #[must_use]
     pub fn without_prediction(strategy: &str, figure: impl Into<String>, unit: &str, measured: f64) -> Self {
         let expected = ExpectedRelation::Beside;
         Self { model: None, ..Self::new(strategy, figure, unit, expected, 0.0, measured) }
     }
 
-    /// Whether the measured value has the expected relation to the model's.
+    /// Returns whether the measured value compares with the prediction as expected. A row without a prediction always
+    /// passes.
     pub fn meets_expectation(&self) -> bool {
         let Some(model) = self.model else { return true };
         let tolerance = model.abs() * TOLERANCE;
@@ -130,18 +131,18 @@ impl FigureRow {
         }
     }
 
-    /// The measured value divided by the model's.
+    /// Returns the measured value divided by the prediction, or `None` if the prediction is missing or zero.
     pub fn ratio(&self) -> Option<f64> {
         self.model.filter(|model| *model != 0.0).map(|model| self.measured / model)
     }
 }
 
-/// A point of a curve, measured and predicted.
+/// The measured and the predicted value at one x coordinate of a chart.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub struct CurvePoint {
     /// The position on the horizontal axis.
     pub at: f64,
-    /// The model's value, if there is one.
+    /// The value that the cost model predicts, if any.
     pub model: Option<f64>,
     /// The measured value.
     pub measured: f64,
@@ -161,7 +162,7 @@ pub struct Curve {
 }
 
 impl Curve {
-    /// An empty curve for the rate of a shard pool by number of shards, with batches of this size.
+    /// Creates an empty curve of throughput against shard count, for the `shards` strategy with batch size `batch`.
     #[must_use]
     pub fn for_shard_pool(batch: usize) -> Self {
         Self {
@@ -173,32 +174,32 @@ impl Curve {
     }
 }
 
-/// The report of a whole run.
+/// The report of `bench strategies` or `bench synchrony`, with the results of all scenarios.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct StrategiesReport {
     /// The name of the benchmark.
     pub workload: String,
-    /// `calibrated` or `native`.
+    /// The benchmark mode: `calibrated`, `native` or `synchrony`.
     pub mode: String,
-    /// The settings of the run: flags by name.
+    /// The benchmark's settings, such as command-line options, by name.
     pub settings: BTreeMap<String, String>,
     /// One row for each measured figure.
     pub rows: Vec<FigureRow>,
-    /// The series that the report draws.
+    /// The data series that the HTML report plots as charts.
     pub curves: Vec<Curve>,
-    /// The costs fitted to this ledger, in native mode.
+    /// The cost model fitted to the ledger's measured throughput. Only native (full-speed) mode sets it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fitted: Option<Costs>,
     /// The results of each scenario.
     pub runs: Vec<ScenarioResult>,
     /// Notes that explain why a figure misses its expectation or differs from the model.
     pub remarks: Vec<String>,
-    /// The audit of the end state, and all problems.
+    /// The result of auditing the ledger's final state, together with all problems found during the benchmark.
     pub audit: Report,
 }
 
 impl StrategiesReport {
-    /// A report without any runs.
+    /// Creates an empty report for the given benchmark mode.
     #[must_use]
     pub fn new(mode: &str) -> Self {
         let audit = Report { audit_skipped: true, ..Report::default() };
@@ -223,9 +224,11 @@ impl StrategiesReport {
         self.rows.iter().filter(|row| !row.meets_expectation())
     }
 
-    /// Returns whether the audit found nothing unknown, lost, stuck or unbalanced. In calibrated mode, every upper and
-    /// lower bound must also be met, except on times and rates. Those usually miss the model because of the machine's
-    /// speed, so they get a remark and do not count as errors.
+    /// Returns whether the benchmark passed. The audit must find no unknown outcomes, lost transactions, locked funds
+    /// or unbalanced totals.
+    ///
+    /// In calibrated mode, the measurements must also meet their upper and lower bounds. Times and rates are exempt,
+    /// because they depend on the machine's speed: a miss only adds a remark.
     pub fn passed(&self) -> bool {
         let is_bound = |row: &FigureRow| {
             matches!(row.wanted, ExpectedRelation::AtMost | ExpectedRelation::AtLeast) && !row.is_time_or_rate()

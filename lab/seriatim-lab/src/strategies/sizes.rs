@@ -14,23 +14,23 @@ pub enum SizeDistribution {
     Fixed(u64),
     /// Each request takes the same percentage of the remaining holding.
     Shares {
-        /// The initial holding.
+        /// The seller's balance before the first request.
         holding: u64,
-        /// The share, from 0 to 100.
+        /// The percentage of the remaining balance that each request takes, from 0 to 100.
         percent: u64,
     },
     /// Several one-unit requests, followed by one request for the entire remaining holding.
     OnesThenAll {
         /// The number of one-unit requests.
         unit_requests: u64,
-        /// The initial holding.
+        /// The seller's balance before the first request.
         holding: u64,
     },
     /// A log-normal distribution.
     LogNormal {
         /// The median quantity.
         median: f64,
-        /// Standard deviation of the natural logarithm.
+        /// The standard deviation of the quantity's natural logarithm.
         sigma: f64,
     },
     /// A Pareto distribution, in which a few quantities are very large.
@@ -57,7 +57,7 @@ impl SizeGenerator {
         Self { sizes, total_drawn: 0, rng: StdRng::seed_from_u64(seed) }
     }
 
-    /// The next quantity, at least one.
+    /// Draws the next quantity from the distribution. The result is at least 1.
     pub fn draw(&mut self) -> i128 {
         let size = match self.sizes {
             SizeDistribution::One => 1,

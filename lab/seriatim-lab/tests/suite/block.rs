@@ -109,7 +109,7 @@ fn a_chain_of_spends_is_planned_with_its_depth_and_fees() {
     let third = transaction(vec![OutPoint::new(second.compute_txid(), 0), external_outpoint(1)], &[200]);
     let plan = checked_plan(vec![first, second, third]);
     assert_eq!((plan.shape.in_block_spends, plan.shape.depth, plan.shape.width), (2, 3, 2));
-    // 120 for the first transaction, 110 more for the third, 50 from the coinbase
+    // The plan issues 120 to fund the first transaction, 110 to fund the third, and 50 for the coinbase.
     assert_eq!(plan.supply, Quantity::new(280));
 }
 

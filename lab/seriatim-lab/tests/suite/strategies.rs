@@ -1,4 +1,5 @@
-//! Reproduces the predictions of the slow-ledger cost model on an in-process ledger that follows it, in simulated time.
+//! Tests that the strategy benchmarks match the cost model's predictions. They run in simulated time, on an in-process
+//! ledger that emulates the model's delays.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use seriatim_lab::strategies::native::{LATENCY_RUNS, NativeBenchmark, NativeObse
 use seriatim_lab::strategies::report::StrategiesReport;
 use seriatim_lab::strategies::testbed::Testbed;
 
-/// The number of report rows that each part of the calibrated benchmark should produce.
+/// The number of report rows that each section of the calibrated benchmark should produce.
 const EXPECTED_ROW_COUNTS: [(CalibratedPart, usize); CalibratedPart::ALL.len()] = [
     (CalibratedPart::Naive, 3),
     (CalibratedPart::Serial, 2),
@@ -52,8 +53,8 @@ async fn assert_audit_passes(testbed: &Testbed, report: &StrategiesReport, name:
     assert!(end.has_passed(), "{name}: {:?}", end.problems);
 }
 
-/// Runs one part of the calibrated benchmark, and asserts that every figure meets its expectation and that the final
-/// state passes the audit.
+/// Runs one section of the calibrated benchmark, and asserts that every measurement matches the cost model and that the
+/// final state passes the audit.
 async fn assert_part_matches_model(part: CalibratedPart) {
     let rows = EXPECTED_ROW_COUNTS.iter().find(|(named, _)| *named == part).unwrap().1;
     let testbed = testbed(CostModel::SLOW_LEDGER);
@@ -65,7 +66,7 @@ async fn assert_part_matches_model(part: CalibratedPart) {
     assert_audit_passes(&testbed, &report, part.name()).await;
 }
 
-/// The slowest parts of the calibrated benchmark, each of which has a separate test.
+/// The slowest sections of the calibrated benchmark, each of which has a separate test.
 const SLOW_PARTS: [CalibratedPart; 3] =
     [CalibratedPart::PerPosition, CalibratedPart::Bookkeeping, CalibratedPart::Shards];
 

@@ -1,5 +1,5 @@
-//! Given any bytes, every decoder of the ledger has to reject them, or return a value that encodes to the same
-//! bytes. It must neither panic nor allocate much more memory than the input takes.
+//! Fuzz targets for the ledger's decoders. Each decoder must reject its input, or return a value that encodes to the
+//! same bytes. It must not panic or allocate much more memory than the input's size.
 
 use borsh::BorshDeserialize;
 use ledger::bundle::{BundleBuilder, BundleLayout, pack, unpack};
@@ -78,14 +78,14 @@ pub fn verdict_bitmap(bytes: &[u8]) {
     }
 }
 
-/// Decodes any bytes as a certificate.
+/// Checks that a decoded validator certificate round-trips.
 pub fn certificate(bytes: &[u8]) {
     if let Ok(certificate) = Certificate::try_from_slice(bytes) {
         assert_eq!(canonical_bytes(&certificate), bytes);
     }
 }
 
-/// Decodes any bytes as a rejection.
+/// Checks that a decoded rejection round-trips.
 pub fn rejection(bytes: &[u8]) {
     if let Ok(rejection) = Rejection::try_from_slice(bytes) {
         assert_eq!(canonical_bytes(&rejection), bytes);

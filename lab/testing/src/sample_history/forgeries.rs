@@ -18,7 +18,7 @@ use crate::forger;
 use crate::support::key;
 
 /// A test case that falsifies the sample history. It specifies the forged chunks, the invariant that they violate, the
-/// transactions that the finding must name, and whether the solver must also detect the violation.
+/// transactions that the checker must report, and whether the solver must also detect the violation.
 pub struct Forgery {
     pub name: &'static str,
     pub forge: fn(&SampleHistory) -> Vec<Chunk>,
@@ -113,7 +113,8 @@ fn observation_forgeries() -> Vec<Forgery> {
     vec![
         forgery("order against real time", RealTime, &["chained", "loser"], true, |history| {
             history.forge_chunk("chained", |chunk, entry| {
-                // Claim that this transaction responded before its predecessor in the log was invoked.
+                // Forge a real-time order violation: report that this transaction completed before its predecessor in
+                // the log was submitted.
                 let position = chunk.entries[entry - 1].sequence;
                 chunk.entries[entry - 1].invoked = position;
                 chunk.entries[entry].responded = Some(Sequence::new(position.get() - 1));
@@ -265,7 +266,8 @@ fn log_forgeries() -> Vec<Forgery> {
                 let repeated: TransactionClaims = claims.transactions[line].clone();
                 claims.transactions.push(repeated);
             });
-            // Mark the output as unspent since the first occurrence, so that only the repetition reveals the forgery.
+            // Attribute the grant output to the first copy of the transaction, so that the duplicate is the only
+            // inconsistency in the evidence.
             let (first, output) = (Sequence::new(u64::try_from(position).unwrap()), history.output("grant", 0));
             let last = chunks.last_mut().unwrap();
             let touched = last.touched.iter_mut().find(|touched| touched.id == output).unwrap();

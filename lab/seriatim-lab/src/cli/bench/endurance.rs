@@ -36,13 +36,14 @@ pub(crate) struct EnduranceArguments {
     /// Settlements offered per second [default: half of the measured peak]
     #[arg(long, value_parser = value_parser!(u32).range(1..=1_000_000))]
     rate: Option<u32>,
-    /// Leave out these comma-separated operations, to find out which one affects latency
+    /// Leave out these comma-separated maintenance operations, to find out which one affects latency
     #[arg(long, value_enum, value_name = "OPERATIONS", value_delimiter = ',')]
     skip: Vec<Maintenance>,
-    /// How long to measure the control; 0 omits it [default: a fifth of the duration, at most 2m]
+    /// How long to measure the control run on an empty ledger; 0 omits it [default: a fifth of the duration, at most
+    /// 2m]
     #[arg(long, value_name = "TIME", value_parser = parsers::seconds(0..=3_600))]
     control: Option<u64>,
-    /// Before the operations, offer the load for this long with subscribers and reads of old history
+    /// Before the maintenance operations, run the load for this long alongside subscribers and reads of old history
     #[arg(long, value_name = "TIME", value_parser = parsers::seconds(0..=3_600))]
     readers: Option<u64>,
     /// Number of subscribers, each of which watches one trading party

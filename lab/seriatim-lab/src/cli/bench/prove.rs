@@ -38,7 +38,7 @@ pub(crate) struct ProveArguments {
     /// Transaction counts to measure, separated by commas
     #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     size: Vec<u32>,
-    /// Contention levels to measure (the percentage of transactions that lose a race), separated by commas
+    /// Contention levels to measure (the percentage of transactions whose input is already spent), separated by commas
     #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u8).range(..=90))]
     contention: Vec<u8>,
     /// Dependency chain lengths to measure, separated by commas
@@ -57,7 +57,7 @@ pub(crate) struct ProveArguments {
     /// set, nothing else is measured
     #[arg(long, value_name = "FILE")]
     evidence: Option<PathBuf>,
-    /// Run only the linear checker
+    /// Run only the linear checker, which replays transactions without a solver
     #[arg(long)]
     checker: bool,
     #[command(flatten)]

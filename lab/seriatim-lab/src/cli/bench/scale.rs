@@ -46,10 +46,10 @@ pub(crate) struct ScaleArguments {
     /// Number of client connections, shared by all trading pairs
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u16).range(1..=1_000))]
     connections: u16,
-    /// Voting nodes, in runs that do not vary their number
+    /// Number of voting nodes, except in the runs that vary the node count
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u8).range(1..=5))]
     nodes: u8,
-    /// Validator processes, in runs that do not vary their number
+    /// Number of validator processes, except in the runs that vary the validator count
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u8).range(..=16))]
     validators: u8,
     /// Skip the audit of every node's history after each run; the report records that it was skipped
@@ -95,7 +95,8 @@ pub(super) async fn run(arguments: ScaleArguments) -> anyhow::Result<ExitCode> {
 }
 
 impl ScaleArguments {
-    /// The load of a run. The rate of an open loop depends on the capacity that the closed loop found.
+    /// Returns the load generator's options for one run. An open-loop rate is a percentage of the capacity measured by
+    /// the first, closed-loop run.
     fn load(&self, sweep: Sweep, scale: &ScaleReport) -> anyhow::Result<LoadOptions> {
         let duration = Duration::from_secs(self.duration);
         let (arrivals, pairs) = match sweep {

@@ -1,4 +1,5 @@
-//! `seriatim bench strategies`: measures the client's contention strategies, under the slow-ledger cost model and on this ledger.
+//! `seriatim bench strategies`: measures the client's contention strategies, either at full speed or under a cost model
+//! that emulates a slow ledger.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -25,8 +26,8 @@ use seriatim::cli::{parsers, progress, random_run_id};
 /// The values of the cost model's `processors` setting with which commands are measured. The command rate must not
 /// depend on this setting.
 const COMMAND_PROCESSOR_COUNTS: [usize; 3] = [1, 4, 10];
-/// The deadline of the load's calls. It is long because queueing is part of the measurement, and a slowed-down cost
-/// model lengthens every call.
+/// The deadline for each client call of the benchmark. It is long because queueing is part of the measurement, and a
+/// slowed-down cost model lengthens every call.
 const DEADLINE: Duration = Duration::from_secs(600);
 
 const EXAMPLES: &str = "\
@@ -62,7 +63,7 @@ pub(crate) struct StrategiesArguments {
     /// Whether to emulate a slow ledger with a cost model (calibrated) or to run at full speed (native)
     #[arg(long, value_enum, default_value_t = Mode::Calibrated)]
     mode: Mode,
-    /// Calibrated: run only this part of the table; can be repeated
+    /// Calibrated: run only this part of the benchmark; can be repeated
     #[arg(long, value_parser = parse_part)]
     part: Vec<CalibratedPart>,
     /// Calibrated: how many times slower than the model to run
@@ -141,8 +142,8 @@ pub(super) struct AuditSummary {
 }
 
 impl AuditSummary {
-    /// Audits a cluster for the report's runs from index `first_run` on, and updates the report with the combined
-    /// result. The report adds up the counts itself.
+    /// Audits `cluster` against the runs in `report.runs[first_run..]`. Then sets the report's verdicts to the combined
+    /// result of all audits so far. The audit's counters accumulate directly in the report.
     pub(super) async fn audit(
         &mut self,
         cluster: &LocalCluster,
@@ -272,8 +273,8 @@ impl StrategiesArguments {
         Ok(LocalCluster::start_with(&options, &extra).await?)
     }
 
-    /// Under a cost model, all clients use the first node, because each gateway has its own model clock. Otherwise they use all
-    /// nodes.
+    /// Creates the clients and settings for a benchmark on `cluster`. Under a cost model, clients connect only to the
+    /// first node, because each gateway computes its delays independently. Otherwise they connect to all nodes.
     fn testbed(&self, cluster: &LocalCluster, model_processors: Option<usize>) -> anyhow::Result<Testbed> {
         let mut access = cluster.access();
         if model_processors.is_some() {
@@ -323,7 +324,7 @@ impl StrategiesArguments {
     }
 }
 
-/// Prints the beginning of each run.
+/// Prints a progress line when each benchmark run starts.
 struct RunPrinter;
 
 impl native::NativeObserver for RunPrinter {

@@ -20,8 +20,8 @@ use seriatim::cli::{parsers, random_run_id};
 const THREAD_COUNTS: [usize; 4] = [1, 2, 4, 8];
 /// The validator process counts that the validator scaling benchmark measures.
 const VALIDATOR_COUNTS: [usize; 3] = [1, 2, 4];
-/// The validator counts for the benchmark in which validators mostly wait, as if each had its own core. The next two
-/// constants are the delay per transaction in microseconds, and the minimum scaling efficiency at the largest count.
+/// The validator counts to measure with artificially delayed validators. Delayed validators mostly sleep, so they scale
+/// as if each had its own core.
 const DELAYED_VALIDATOR_COUNTS: [usize; 4] = [1, 2, 4, 8];
 const VALIDATOR_DELAY_US: u64 = 2_000;
 const DELAYED_EFFICIENCY_MIN: f64 = 0.8;
@@ -57,7 +57,7 @@ enum SynchronyPart {
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct SynchronyArguments {
-    /// Run only these parts [default: all]; the analysis needs no cluster
+    /// Run only these parts of the benchmark [default: all]; the dependency analysis needs no cluster
     #[arg(long, value_enum, value_delimiter = ',')]
     part: Vec<SynchronyPart>,
     /// Duration of each thread and validator scaling run, in seconds
@@ -90,12 +90,12 @@ pub(super) async fn run(arguments: SynchronyArguments) -> anyhow::Result<ExitCod
     publish_report(&report, &arguments.output)
 }
 
-/// The processes of a cluster besides its nodes, and special settings.
+/// The settings that differ between benchmark clusters: validator, prover and thread counts, and the validator delay.
 #[derive(Debug, Default)]
 struct ClusterShape {
     validators: usize,
     provers: usize,
-    /// Threads per node.
+    /// The number of compute threads per node. `None` uses the node's default.
     threads: Option<usize>,
     /// How long a validator delays its response per transaction, in microseconds.
     wait_us: Option<u64>,
@@ -115,7 +115,7 @@ impl SynchronyArguments {
             self.run_single_cluster_parts(&mut audits, report).await?;
         }
         if self.includes_part(SynchronyPart::Threads) {
-            // without validators, the nodes check transactions themselves
+            // Start no validators, so that the nodes validate transactions on their own threads.
             let shape = |threads| ClusterShape { threads: Some(threads), ..ClusterShape::default() };
             self.measure_scaling("threads per node", (&THREAD_COUNTS, &shape), None, &mut audits, report).await?;
         }

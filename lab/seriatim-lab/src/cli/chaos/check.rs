@@ -18,7 +18,8 @@ use tokio::sync::Notify;
 use super::live::selected_or_all;
 use super::results;
 
-/// The exit code for a violation. Every other failure exits with 1, so none can be mistaken for a violation.
+/// The exit code if the cluster violated a guarantee. A check that fails for any other reason exits with 1, so that the
+/// two cases cannot be confused.
 const EXIT_VIOLATION: u8 = 3;
 
 /// Check that a running cluster keeps its guarantees while you inject faults
@@ -94,7 +95,7 @@ pub(crate) async fn run(arguments: CheckArguments) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Runs the check. Returns its report and its directory.
+/// Runs the workloads against the cluster and checks their history. Returns the report and the output directory.
 async fn check(mut arguments: CheckArguments) -> anyhow::Result<(LiveReport, PathBuf)> {
     anyhow::ensure!(
         !arguments.workloads.contains(&ClientWorkload::Books),
@@ -143,7 +144,7 @@ async fn check(mut arguments: CheckArguments) -> anyhow::Result<(LiveReport, Pat
     };
     let report = tokio::select! {
         report = check_deployment(&options, stop, &|line| eprintln!("{line}")) => report?,
-        // Both signals discard the history.
+        // Abort on SIGINT or SIGTERM, and discard the recorded history without checking it.
         () = interrupted => bail!("interrupted"),
         _ = terminations.recv() => bail!("terminated by SIGTERM"),
     };

@@ -1,4 +1,4 @@
-//! `seriatim chaos run`: a cluster of real processes under faults.
+//! `seriatim chaos run`: injects faults into a cluster of real processes.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -64,7 +64,7 @@ pub(crate) struct RunArguments {
     /// Number of concurrent clients. Each waits for a response before it sends its next request
     #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u16).range(1..))]
     clients: u16,
-    /// Faults to inject; by default, all except impairments
+    /// Faults to inject; by default, all except impairments (generated link and disk faults)
     #[arg(long, value_enum, value_delimiter = ',', value_name = "FAULT,…")]
     faults: Vec<Fault>,
     /// Client workloads to run; all by default
@@ -92,8 +92,8 @@ pub(super) fn selected_or_all<T: ValueEnum>(selected: Vec<T>) -> Vec<T> {
     if selected.is_empty() { T::value_variants().to_vec() } else { selected }
 }
 
-/// Returns all faults except impairments, which need a separate run: each impairment lasts long, and slow links cannot
-/// carry the frequent snapshots of a default run.
+/// Returns all faults except impairments (generated link and disk faults). Impairments need a separate run, because
+/// each lasts a long time, and slow links cannot carry the frequent snapshots of a default run.
 fn default_faults() -> Vec<Fault> {
     Fault::value_variants().iter().copied().filter(|fault| *fault != Fault::Impairments).collect()
 }
@@ -127,7 +127,7 @@ pub(crate) async fn run(arguments: RunArguments) -> anyhow::Result<ExitCode> {
     Ok(if report.result() == RunResult::Passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// The command that repeats the run.
+/// Returns the command line that repeats this fault test with the same seed and options.
 fn replay_command(arguments: &RunArguments, seed: u64) -> String {
     let RunArguments { duration, nodes, validators, clients, .. } = arguments;
     let duration = humantime::format_duration(*duration).to_string().replace(' ', "");

@@ -20,7 +20,7 @@ pub(super) fn output_directory(chosen: Option<PathBuf>, name: &str) -> anyhow::R
     Ok(directory)
 }
 
-/// Writes the report into the directory, and prints it. It is printed even if it cannot be written.
+/// Writes the JSON and HTML reports to `directory`. Also prints the report, even if writing fails.
 pub(super) fn write_and_print(report: &LiveReport, directory: &Path, json: bool) -> anyhow::Result<()> {
     let text = report.to_json();
     let write_result = output::write(&directory.join("report.json"), &text)

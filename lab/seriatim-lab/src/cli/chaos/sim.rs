@@ -1,4 +1,4 @@
-//! `seriatim chaos sim`: runs seeds in the simulator, one or many.
+//! `seriatim chaos sim`: runs the deterministic cluster simulator with one or more random seeds.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -73,14 +73,16 @@ pub(crate) struct SimArguments {
     /// Simulate a settlement day: desks queue instructions across midnight, while firms amend them and funds are scarce
     #[arg(long, conflicts_with_all = ["desks", "swaps", "governors", "steal"])]
     day: bool,
-    /// Mirror accounts from their events through pruning and restores, while the SDK, the wallet and a desk write
+    /// Rebuild accounts from their ledger events across pruning and restores, while the SDK, the wallet and a desk
+    /// submit transactions
     #[arg(long, conflicts_with_all = ["desks", "day", "archive", "impairments", "swaps", "sdk", "policies", "governors", "steal"])]
     books: bool,
     /// Simulate a pruning ledger with an archive, and audit it from the first batch. Required for the faults
     /// ReplaceProverKey, EraseProver and InterruptArchive
     #[arg(long, conflicts_with_all = ["desks", "day", "swaps", "sdk", "policies", "private", "governors", "steal"])]
     archive: bool,
-    /// After the random faults, draw properties for each connection and disk, and check commits and elections while they last
+    /// After the random faults, degrade connections and disks at random, and check commits and elections while they are
+    /// degraded
     #[arg(long, conflicts_with_all = ["desks", "day", "archive", "swaps", "sdk", "policies", "private", "governors", "steal", "calm"])]
     impairments: bool,
     /// Also let parties swap in one transaction, with counterparties that cheat or vanish, and check their books
@@ -336,7 +338,7 @@ fn save_failing_seed(file: &mut File, options: &SimulationOptions) -> anyhow::Re
     };
     let policies = if options.policies { "policies " } else { "" };
     let line = format!("{kind}{policies}{} {} {}", options.seed, options.steps, kinds.join(","));
-    // a single write, because other processes may append to the same file
+    // Append the line in a single write, because other processes may append to the same file.
     file.write_all(format!("{}\n", line.trim_end()).as_bytes()).context("saving a failing seed")?;
     file.sync_data().context("saving a failing seed")
 }

@@ -32,10 +32,10 @@ pub(super) struct BlockEvidence {
     pub(super) second_spender: TransactionId,
 }
 
-/// A replica and a replay that have applied a Bitcoin block's funding transactions, together with the block's own
-/// transactions.
+/// A replica and a checker replay in which the outputs that a Bitcoin block spends have been issued. Also holds the
+/// block's converted transactions, which are not yet applied.
 struct FundedReplica {
-    // held so that the store's temporary directory is not deleted
+    // The store's temporary directory, which is deleted when this field is dropped.
     _directory: tempfile::TempDir,
     replica: StoredReplica,
     replay: Replay,
@@ -75,7 +75,7 @@ pub(super) fn build_evidence(bytes: &[u8]) -> anyhow::Result<BlockEvidence> {
     Ok(BlockEvidence { evidence, depth, replay_before_forgery: replay, forged_batch, first_spender, second_spender })
 }
 
-/// The dependency graph of a Bitcoin block in consensus serialization, applied as a single batch.
+/// Applies a serialised Bitcoin block as a single batch, and returns the dependency graph of its transactions.
 ///
 /// # Errors
 /// If the bytes are not a block, or it cannot be applied.

@@ -186,8 +186,8 @@ impl WorkloadGenerator {
         if depth > 1 {
             let (generated, remaining) = self.chain_tip.take().unwrap_or_else(|| (self.take_random_position(), depth));
             let transaction = self.spend(&[generated], 2);
-            // `commit` replaces this position with the transaction's first output, which the next transaction in the
-            // chain spends.
+            // Store the spent position as a placeholder for the chain's tip. `commit` replaces it with this
+            // transaction's first output, which the next transaction in the chain spends.
             self.chain_tip = (remaining > 1).then_some((generated, remaining - 1));
             return (transaction, vec![generated], None);
         }

@@ -1,4 +1,5 @@
-//! Measures a prover's work on a ledger's recorded evidence, step by step: everything except waiting for batches.
+//! Measures the CPU time of each step that a prover performs on a ledger's recorded evidence. Time spent waiting for
+//! batches is excluded.
 
 use crate::prove::{ProverStep, RecordedCosts};
 use anyhow::Context as _;
@@ -10,7 +11,7 @@ use prover::{Prover, ProverSettings};
 
 use super::{SolverTotals, ThreadCpuTime, count_as_f64, count_verdict, without_solver_percent};
 
-/// The number of rounds measured with a warm pattern cache. One earlier round fills the cache.
+/// How many times the evidence is proved with a warm pattern cache, after an initial run that fills the cache.
 const WARM_ROUNDS: u32 = 3;
 /// The number of batches whose signatures are verified together. A prover that is catching up takes up to 64 small
 /// batches, or two large ones, at a time.

@@ -31,7 +31,8 @@ fn bench_prove_measures_every_mode_and_proves_every_transaction() {
     }
 }
 
-/// Asserts that nothing is lost, unknown or locked, and that all nodes agree.
+/// Asserts that the audit ran and found no lost transactions, unknown outcomes or locked funds, and that all nodes
+/// agree.
 fn assert_audit_passed(audit: &serde_json::Value) {
     let counts = ["lost", "unknown", "locked"].map(|count| audit[count].as_u64());
     assert_eq!(counts, [Some(0); 3]);
@@ -42,7 +43,7 @@ fn assert_audit_passed(audit: &serde_json::Value) {
 #[test]
 fn one_of_a_thousand_spenders_of_a_position_wins_in_calibrated_mode() {
     let arguments = ["bench", "strategies", "--mode", "calibrated", "--part", "naive", "--nodes", "1", "--json"];
-    // all requests have to be sent before the first outcome arrives, also on a busy machine
+    // Slow the ledger down, so that all requests are sent before the first outcome arrives, even on a busy machine.
     let report = parse_report(&seriatim(&[&arguments[..], &["--slowdown", "4"]].concat()));
     let measured: Vec<_> = report["rows"].as_array().unwrap().iter().map(|row| row["measured"].as_f64()).collect();
     assert_eq!(measured, [Some(1.0), Some(999.0), Some(1.0)]);
@@ -56,7 +57,8 @@ fn a_native_report_has_every_run_and_compares_equal_to_itself() {
     let arguments = ["bench", "strategies", "--mode", "native", "--strategy", "shards:4:5", "--no-sweep", "--json"];
     let short = ["--seconds", "1", "--warm-up", "0", "--nodes", "1", "--report", path];
     let native = parse_report(&seriatim(&[&arguments[..], &short].concat()));
-    // the peak, two runs below it, one with a large settlement among small ones, and three latency runs of the best strategy
+    // Expect seven runs: one at peak throughput, two below the peak, one with a large settlement among small ones, and
+    // three latency runs.
     let runs = native["runs"].as_array().unwrap();
     assert_eq!(runs.len(), 7);
     // `settled` is not checked, because it excludes settlements that a busy machine completes after the one-second
@@ -74,7 +76,7 @@ fn a_native_report_has_every_run_and_compares_equal_to_itself() {
     let mut samples: Vec<f64> = serde_json::from_value(row["samples"].clone()).unwrap();
     samples.sort_by(f64::total_cmp);
     let [lowest, _, _, _, highest] = samples[..] else { panic!("one sample for each fifth: {samples:?}") };
-    // there is no spread if any of the five samples is zero
+    // The expected spread is the range of ratios between samples, which is undefined if any sample is zero.
     let expected = (lowest > 0.0).then(|| [lowest / highest, highest / lowest]);
     let spread: Option<[f64; 2]> = serde_json::from_value(rate["spread"].clone()).unwrap();
     let rounded = |ends: [f64; 2]| ends.map(|end| format!("{end:.6}"));

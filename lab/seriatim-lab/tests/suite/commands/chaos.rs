@@ -17,8 +17,8 @@ const DEFAULT_RUN_SECONDS: usize = 30;
 const RUN_SECONDS_ENV_VAR: &str = "SERIATIM_CHAOS_SECONDS";
 const CLIENT_COUNT: &str = "24";
 
-/// A run of at least this many seconds must reach `FAULTS_MIN`, `FAULT_KINDS_MIN` and `OPERATIONS_MIN`. For shorter
-/// runs, the minimums are scaled down.
+/// The run duration, in seconds, from which `FAULTS_MIN`, `FAULT_KINDS_MIN` and `OPERATIONS_MIN` apply in full. For
+/// shorter runs, these minimums are scaled down.
 const LONG_RUN_SECONDS: usize = 240;
 const FAULTS_MIN: usize = 40;
 const FAULT_KINDS_MIN: usize = 8;
@@ -104,7 +104,8 @@ fn an_unwritable_keep_file_is_reported_before_any_simulation() {
     assert!(String::from_utf8_lossy(&output.stderr).contains("/nowhere/failing"));
 }
 
-/// Faults that this machine does not permit, each with the first line of the reason.
+/// Returns the faults that the run skipped because this machine cannot inject them, each with the first line of the
+/// reason.
 fn skipped_faults(report: &Value) -> Vec<&str> {
     let skipped = report["setting"]["skipped"].as_array().unwrap();
     skipped.iter().map(|fault| fault.as_str().unwrap().lines().next().unwrap()).collect()
@@ -165,7 +166,7 @@ fn real_processes_under_faults_keep_every_invariant_and_write_a_report() {
     assert!(errors.contains(if network == "namespaces" { "network: a namespace" } else { "network: loopback" }));
     let verdicts = report["verdicts"].as_array().unwrap();
     assert!(verdicts.len() >= 15 && verdicts.iter().all(|verdict| verdict["violations"] == 0), "{verdicts:#?}");
-    // every batch has an attestation that agrees with its evidence
+    // Check that the run compared enough attestations with their batches' evidence (invariant 11).
     let attested = |verdict: &&Value| verdict["label"] == "invariant 11";
     assert!(verdicts.iter().find(attested).unwrap()["checked"].as_u64().unwrap() > 100, "{verdicts:#?}");
     let authorised = verdicts.iter().find(|verdict| verdict["label"] == "invariant 12").unwrap();
@@ -173,13 +174,13 @@ fn real_processes_under_faults_keep_every_invariant_and_write_a_report() {
         authorised["checked"].as_u64().unwrap() > 10 && errors.contains("a recovery completes"),
         "{verdicts:#?}"
     );
-    // both histories have two events per call
+    // Check that each history file has two events per client call: the invocation and the completion.
     for file in ["history.jsonl", "history.edn"] {
         let history = std::fs::read_to_string(format!("{out}/{file}")).unwrap();
         let events = u64::try_from(history.lines().count()).unwrap();
         assert_eq!(Some(events), totals["operations"].as_u64().map(|operations| 2 * operations), "{file}");
     }
-    // the register workload has a separate history, which includes the values
+    // Check the register workload's separate history file, which also records the values read and written.
     let registers = std::fs::read_to_string(format!("{out}/registers.edn")).unwrap();
     assert!(registers.lines().count() > 20 && registers.contains(":f :cas"), "{registers}");
     let rerun = seriatim(&["chaos", "report", out]);
@@ -188,7 +189,7 @@ fn real_processes_under_faults_keep_every_invariant_and_write_a_report() {
     assert!(page.contains("Everything holds.") && page.contains("<svg") && page.contains("chaos run --seed 5"));
     assert!(page.contains(if network == "namespaces" { "Network: each process in" } else { "Network: loopback" }));
     assert!(!page.contains("<script") && !page.contains("src=") && !page.contains("href="));
-    // a later run does not overwrite this one
+    // Check that a second run refuses to overwrite this run's output directory.
     let refused = seriatim(&["chaos", "run", "--out", out]);
     assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("holds another run"));
 }
@@ -228,7 +229,8 @@ fn real_processes_commit_during_a_generated_impairment() {
     );
 }
 
-/// Asserts that a short run has passed. On a busy machine, it may commit too little for a verdict on its coverage.
+/// Asserts that a short fault test passed. Also accepts an undecided coverage check, because a busy machine may commit
+/// too few transactions.
 fn assert_passes_unless_too_slow(output: &Output) {
     let errors = String::from_utf8_lossy(&output.stderr);
     let report: Value = serde_json::from_slice(&output.stdout).expect(&errors);

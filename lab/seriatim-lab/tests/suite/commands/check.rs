@@ -94,7 +94,7 @@ impl RunningCheck {
     }
 }
 
-/// Waits until the log has grown by this many transactions.
+/// Waits until the log has grown by at least the given number of transactions.
 async fn await_traffic(client: &Client, transactions: u64) {
     let size = || async { client.position(Consistency::Linearizable).await.ok().map(|head| head.size.get()) };
     let before = eventually(size).await;
@@ -238,7 +238,7 @@ async fn a_cluster_that_is_down_for_most_of_the_run_leaves_the_result_undecided_
     let started_at = Instant::now();
     let mut check = RunningCheck::start(&cluster, &["--workloads", "bank"]).await;
     cluster.stop_node(1).await;
-    // However slow this machine is, the node is down for most of the workloads' time.
+    // Sleep for four times the elapsed time, so that the node is down for most of the run on a machine of any speed.
     tokio::time::sleep(started_at.elapsed() * 4).await;
     check.interrupt().await;
     check.await_message("the workloads have ended").await;

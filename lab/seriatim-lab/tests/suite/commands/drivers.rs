@@ -1,4 +1,4 @@
-//! `chaos run --driver` kills, pauses and duplicates real applications.
+//! Tests `chaos run --driver`, which kills, pauses and duplicates real client applications.
 
 use std::fs::read_to_string;
 use std::path::Path;
